@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn_with_state, map_request};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use openraft_network_http::Role;
 
@@ -13,22 +13,9 @@ use super::recording::Recording;
 use crate::records::record::RequestRecord;
 use crate::records::recorder::Purpose;
 
-/// Puts the library's `routes` behind [`Gate::permit`].
+/// Puts `routes` behind [`Gate::permit`].
 pub(crate) fn needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
-    let routes =
-        if role == Role::Operator { routes.layer(map_request(show_path_to_monitors)) } else { routes };
-    application_needing(role, gate, routes)
-}
-
-/// Like [`needing`], for routes whose paths may contain keys.
-pub(super) fn application_needing(role: Role, gate: &Arc<Gate>, routes: Router) -> Router {
     routes.layer(from_fn_with_state((gate.clone(), role), for_role))
-}
-
-async fn show_path_to_monitors(request: Request) -> Request {
-    let summary = format!("{} {}", request.method(), request.uri().path());
-    RequestRecord::with_current(|record| record.set_public_summary(summary));
-    request
 }
 
 async fn for_role(State((gate, role)): State<(Arc<Gate>, Role)>, request: Request, next: Next) -> Response {

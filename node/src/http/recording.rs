@@ -26,8 +26,20 @@ use crate::records::stages::STAGES_HEADER;
 pub(crate) struct Recording {
     request: OpenRequest,
     purpose: Purpose,
+    target: Target,
+}
+
+#[derive(Clone)]
+struct Target {
     method: Method,
     uri: Uri,
+}
+
+impl Target {
+    /// Leaves out the query string, in which an application may expect secrets.
+    fn summary(&self) -> String {
+        format!("{} {}", self.method, self.uri.path())
+    }
 }
 
 impl Recording {
@@ -35,7 +47,8 @@ impl Recording {
         let origin = Caller::origin_of(request);
         let open = gate.recorder.open(origin, purpose, Some(request.headers()));
         open.record().set_request_bytes(request.body().size_hint().lower());
-        Self { request: open, purpose, method: request.method().clone(), uri: request.uri().clone() }
+        let target = Target { method: request.method().clone(), uri: request.uri().clone() };
+        Self { request: open, purpose, target }
     }
 
     pub(super) fn record(&self) -> &RequestRecord {
@@ -60,6 +73,7 @@ impl Recording {
             return self.end(response);
         }
         let record = self.record().clone();
+        let target = self.target.clone();
         let outcome = self.note_head(&mut response);
         let recording = if outcome == RequestOutcome::Ok && self.request.depends_on_body() {
             self.request.begin_response();
@@ -70,7 +84,9 @@ impl Recording {
         };
         let remaining_bytes =
             response.headers().get(CONTENT_LENGTH).and_then(|text| text.to_str().ok()?.parse().ok());
-        response.map(|body| axum::body::Body::new(RecordedBody { body, record, recording, remaining_bytes }))
+        response.map(|body| {
+            axum::body::Body::new(RecordedBody { body, record, target, recording, remaining_bytes })
+        })
     }
 
     fn note_head<B>(&self, response: &mut Response<B>) -> RequestOutcome {
@@ -88,7 +104,7 @@ impl Recording {
 
     fn finish(self, outcome: RequestOutcome) {
         if outcome == RequestOutcome::Denied {
-            self.record().set_summary(format!("{} {}", self.method, self.uri.path()));
+            self.record().set_summary(self.target.summary());
         }
         self.request.finish(outcome);
     }
@@ -99,6 +115,7 @@ impl Recording {
 struct RecordedBody {
     body: axum::body::Body,
     record: RequestRecord,
+    target: Target,
     /// `None` once the record has ended.
     recording: Option<Recording>,
     /// According to the header `Content-Length`.
@@ -118,6 +135,14 @@ impl RecordedBody {
         let is_last = self.remaining_bytes == Some(0) || self.body.is_end_stream();
         is_last.then_some(RequestOutcome::Ok)
     }
+
+    fn end(&mut self, outcome: RequestOutcome) {
+        match self.recording.take() {
+            Some(recording) => recording.finish(outcome),
+            None if outcome == RequestOutcome::Denied => self.record.audit_late_denial(self.target.summary()),
+            None => {}
+        }
+    }
 }
 
 #[cfg(feature = "routes")]
@@ -136,10 +161,8 @@ impl Body for RecordedBody {
             Some(Err(_)) => Some(RequestOutcome::Unknown),
             None => Some(RequestOutcome::Ok),
         };
-        if let Some(outcome) = outcome
-            && let Some(recording) = this.recording.take()
-        {
-            recording.finish(outcome);
+        if let Some(outcome) = outcome {
+            this.end(outcome);
         }
         Poll::Ready(next)
     }

@@ -9,10 +9,10 @@ use axum::routing::any;
 use openraft_client::api;
 use openraft_network_http::Role;
 
-use super::access::Gate;
+use super::access::{ApplicationRoute, Gate};
 use super::admin::admin_routes;
 use super::admin::error::{method_not_allowed, unknown_route};
-use super::guards::{application_needing, for_clients};
+use super::guards::{for_clients, needing};
 use crate::host::replica::Replica;
 
 /// Creates routes when the node has started.
@@ -38,7 +38,8 @@ impl Routes {
             application = application.layer(from_fn_with_state(gate.clone(), for_clients));
         }
         for (role, make) in self.by_role {
-            application = application.merge(application_needing(role, gate, make(node)));
+            application =
+                application.merge(needing(role, gate, make(node)).layer(axum::Extension(ApplicationRoute)));
         }
         let admin = admin_routes(node).nest("/app", self.clients.map(|make| make(node)).unwrap_or_default());
         let admin = admin.method_not_allowed_fallback(method_not_allowed);

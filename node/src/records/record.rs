@@ -148,7 +148,8 @@ impl RequestRecord {
     }
 
     /// Describes a write whose command does not name its keys, or has several parts. Call this before you make the write. It
-    /// gets the outcome of the request, unless you call [`end_writes`](Self::end_writes).
+    /// gets the outcome of the request, unless you call [`end_writes`](Self::end_writes). If the request is denied before
+    /// that, only the denial is logged. These lines have no rate limit, so add a write only once you know its caller.
     ///
     /// A command that [`Protocol::describe_request`](crate::Protocol::describe_request) describes needs no such call.
     pub fn add_write(&self, operation: Operation) {
@@ -195,10 +196,7 @@ impl RequestRecord {
     /// Records that the caller was denied a part of the request, such as one watch on a stream. To deny all of it, use the
     /// [outcome](RequestOutcome::Denied), or the HTTP or gRPC status.
     pub fn audit_denial(&self, operation: Operation) {
-        let user = self.state().facts.user.clone();
-        let facts = Facts { operation: Some(operation), user, ..Facts::default() };
-        let denied = self.finished(facts, RequestOutcome::Denied, StageTimes::default());
-        self.0.recorder.audit.log_denied_request(&denied);
+        self.log_denial(Facts { operation: Some(operation), ..Facts::default() });
     }
 
     /// Until the result is dropped, this request waits for `work`, which serves several requests, and shares its stages.
@@ -277,9 +275,20 @@ impl RequestRecord {
     }
 
     /// Sets what monitors see of this admin request.
-    #[cfg(feature = "routes")]
     pub(crate) fn set_public_summary(&self, summary: String) {
         self.state().facts.public_summary = Some(summary);
+    }
+
+    /// The writes that were added have had no effect, and will be described again.
+    #[cfg(feature = "routes")]
+    pub(crate) fn forget_open_writes(&self) {
+        self.state().facts.open_writes.clear();
+    }
+
+    /// The end of the response says that the request was denied, and its record has already ended.
+    #[cfg(feature = "routes")]
+    pub(crate) fn audit_late_denial(&self, summary: String) {
+        self.log_denial(Facts { summary: Some(summary), ..Facts::default() });
     }
 
     /// Notes that a write begins. Returns its `operation` if the audit log wants it.
@@ -382,6 +391,12 @@ impl RequestRecord {
 
     fn finished(&self, facts: Facts, outcome: RequestOutcome, times: StageTimes) -> Finished<'_> {
         Finished { origin: &self.0.origin, trace: &self.0.trace, facts, outcome, times }
+    }
+
+    fn log_denial(&self, facts: Facts) {
+        let facts = Facts { user: self.state().facts.user.clone(), ..facts };
+        let denied = self.finished(facts, RequestOutcome::Denied, StageTimes::default());
+        self.0.recorder.audit.log_denied_request(&denied);
     }
 
     fn log_ended_writes(&self, mut state: MutexGuard<'_, State>) {

@@ -45,11 +45,7 @@ impl Server {
             }
             (None, name) => (name.map(|name| Caller { name: name.to_string(), login: None }), None),
         };
-        if let (Some(record), Some(caller)) = (self.record(), &caller)
-            && !caller.name.is_empty()
-        {
-            record.set_user(&caller.name);
-        }
+        self.record_user(caller.as_ref());
         Ok(Self { caller: caller.map(Into::into), token, ..self })
     }
 

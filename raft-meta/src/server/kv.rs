@@ -79,12 +79,19 @@ impl Server {
 
     async fn operate(&self, request: RequestOp) -> Result<Reserved<ResponseOp>, Error> {
         check(&request, self.shared.settings.max_txn_ops)?;
-        self.record_operations(&request);
+        let is_write = request.has(|op| !matches!(op, Op::Range(_)));
+        let of_stranger = (is_write && self.lacks_credentials()).then(|| Box::new(request.clone()));
+        if of_stranger.is_none() {
+            self.record_operations(&request);
+        }
         self.check_state()?;
-        if request.has(|op| !matches!(op, Op::Range(_))) {
+        if is_write {
             self.check_size(&request)?;
             let _reservation = Box::pin(self.reserve_answer(&request)).await?;
             let response = self.write(Action::Keys(request)).await?.response;
+            if let Some(request) = of_stranger {
+                self.record_operations(&request);
+            }
             self.record_written(&response);
             return Ok(Reserved::unreserved(response));
         }

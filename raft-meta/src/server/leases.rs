@@ -48,8 +48,15 @@ impl Server {
 
     /// Revokes a lease and deletes its keys.
     pub async fn lease_revoke(&self, lease: LeaseId) -> Result<HeaderOnly, Error> {
-        self.record_revocation(lease.id);
-        Ok(HeaderOnly { header: self.header(self.write(Action::Revoke(lease.id)).await?.revision) })
+        let is_stranger = self.lacks_credentials();
+        if !is_stranger {
+            self.record_revocation(lease.id);
+        }
+        let revoked = self.write(Action::Revoke(lease.id)).await?;
+        if is_stranger {
+            self.record_revocation(lease.id);
+        }
+        Ok(HeaderOnly { header: self.header(revoked.revision) })
     }
 
     /// Reports the remaining time of a lease, as tracked by this member.

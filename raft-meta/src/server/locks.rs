@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use openraft_node::RequestRecord;
+use openraft_node::{RequestOutcome, RequestRecord};
 use tokio::sync::oneshot;
 use tonic::Code;
 
 use super::Server;
+use super::records::finish_with_error;
 use crate::api::{
     CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, Error, Filter, HeaderOnly,
     KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest, LockResponse,
@@ -75,7 +76,7 @@ impl Drop for Waiting {
             withdrawal.compare.extend(if_created(&before.key, before.create_revision, Vec::new()).compare);
         }
         let server = self.server.clone();
-        self.server.shared.env.spawn("withdrawal", async move { drop(server.txn(withdrawal).await) });
+        self.server.shared.env.spawn("withdrawal", server.withdraw(withdrawal));
     }
 }
 
@@ -120,6 +121,15 @@ impl Server {
         };
         waiting.withdrawal = None;
         Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) })
+    }
+
+    /// This has its own record, because the call that queued the key has ended.
+    async fn withdraw(mut self, withdrawal: TxnRequest) {
+        let request = self.open_record_of_cleanup("Withdraw");
+        match request.record().scope(self.txn(withdrawal)).await {
+            Ok(_) => request.finish(RequestOutcome::Ok),
+            Err(error) => finish_with_error(request, &error),
+        }
     }
 
     /// Writes the key. Also returns its creation revision, which is its position in the queue.

@@ -19,6 +19,7 @@ use crate::api::{
     RoleName, RoleRevokePermissionRequest, Span, TxnRequest, UserAddRequest, UserChangePasswordRequest,
     UserGrantRoleRequest, UserRevokeRoleRequest,
 };
+use crate::store::Caller;
 
 /// The address of a connection's client. Its requests carry this as an extension.
 #[derive(Clone, Copy)]
@@ -97,6 +98,24 @@ impl Server {
         request
     }
 
+    /// Like [`open_record`](Self::open_record), for work that this member does after a call has ended.
+    pub(super) fn open_record_of_cleanup(&mut self, name: &'static str) -> OpenRequest {
+        let request = self.node.raft_node().open_request(self.source.address, &HeaderMap::new());
+        let record = request.record().clone();
+        record.set_name(name);
+        self.call = Some(CurrentCall { record, name, audit: Audit::Keys });
+        self.record_user(self.caller.as_deref());
+        request
+    }
+
+    pub(super) fn record_user(&self, caller: Option<&Caller>) {
+        if let (Some(record), Some(caller)) = (self.record(), caller)
+            && !caller.name.is_empty()
+        {
+            record.set_user(&caller.name);
+        }
+    }
+
     pub(super) fn record(&self) -> Option<&RequestRecord> {
         self.call.as_ref().map(|call| &call.record)
     }
@@ -115,13 +134,14 @@ impl Server {
         };
         match audit {
             Audit::Inquiry => record.audit(summary),
-            // It will be denied. Strangers must not be able to flood the log with lines that have no rate limit.
             _ if self.lacks_credentials() => record.audit(summary),
             Audit::Admin | Audit::Keys => record.audit_as_admin(summary),
         }
     }
 
-    fn lacks_credentials(&self) -> bool {
+    /// Whether the call will be denied, unless authentication has just been disabled. Such a call must not cause lines in the
+    /// audit log that have no rate limit, so its writes are added only once they have succeeded.
+    pub(super) fn lacks_credentials(&self) -> bool {
         let is_anonymous = self.caller.as_ref().is_none_or(|caller| caller.name.is_empty());
         is_anonymous && self.shared.state().head.auth_enabled_at.is_some()
     }
@@ -317,7 +337,8 @@ fn outcome_of(error: &Error) -> RequestOutcome {
         _ if is(Error::TIMED_OUT) => RequestOutcome::Unknown,
         Code::Unavailable | Code::DataLoss => RequestOutcome::Unavailable,
         Code::Cancelled | Code::DeadlineExceeded => RequestOutcome::Cancelled,
-        Code::Unknown | Code::Internal => RequestOutcome::Unknown,
+        // As in etcd, ordinary answers such as "election: no leader" have the code `Unknown`.
+        Code::Internal => RequestOutcome::Unknown,
         _ => RequestOutcome::Rejected,
     }
 }

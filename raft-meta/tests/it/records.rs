@@ -50,6 +50,9 @@ async fn use_and_abuse(processes: &Processes) {
     root.ok("kv/deleterange", json!({"key": "a/", "range_end": "a0"})).await;
 
     assert_eq!(ada.ask("kv/put", json!({"key": "z"})).await, Err(Error::PERMISSION_DENIED));
+    // A call that is invalid anyway is not denied. Its keys must not reach the log.
+    let too_large = json!({"key": "a/kept/2", "value": "x".repeat(1_600_000)});
+    assert_eq!(anonymous.ask("kv/put", too_large).await, Err(Error::TOO_LARGE));
     assert_eq!(anonymous.ask("kv/range", json!({"key": "y"})).await, Err(Error::USER_EMPTY));
     assert_eq!(ada.open("watch").create(json!({"key": "x"})).await["canceled"], true);
     assert_eq!(ada.ask("auth/disable", json!({})).await, Err(Error::PERMISSION_DENIED));
@@ -106,7 +109,9 @@ fn admin_calls_denials_and_chosen_writes_are_audited_and_a_monitor_sees_no_keys(
     ] {
         assert_eq!(count(&lines, &pattern), 1, "{pattern} in {lines:#?}");
     }
-    assert_eq!(count(&lines, &json!({"key": "a/other"})), 0);
+    for key in ["a/other", "a/kept/2"] {
+        assert_eq!(count(&lines, &json!({"key": key})), 0, "{key}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -203,7 +203,7 @@ impl Gate {
 
     /// Leaves out the query string, in which an application may expect secrets.
     fn audit_denial<B>(&self, request: &Request<B>, denied: &Denied) {
-        let summary = format!("{} {}", request.method(), request.uri().path());
+        let summary = summary_without_query(request);
         self.recorder.audit.log_denial(&Caller::origin_of(request), &summary, denied.reason());
         set_purpose(Purpose::Unreported);
     }
@@ -227,14 +227,33 @@ fn set_purpose(purpose: Purpose) {
     RequestRecord::with_current(|record| record.set_purpose(purpose));
 }
 
+/// Marks a request for a route of the application. Its path may contain keys, and its query string secrets.
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "routes"), allow(dead_code, reason = "only routes are marked"))]
+pub(super) struct ApplicationRoute;
+
+fn is_for_application<B>(request: &Request<B>) -> bool {
+    request.extensions().get::<ApplicationRoute>().is_some()
+}
+
+fn summary_without_query<B>(request: &Request<B>) -> String {
+    format!("{} {}", request.method(), request.uri().path())
+}
+
 fn admin_summary<B>(request: &Request<B>) -> String {
-    let path = request.uri().path_and_query().map_or("", |path| path.as_str());
-    format!("{} {path}", request.method())
+    let summary = summary_without_query(request);
+    match request.uri().query() {
+        Some(query) if !is_for_application(request) => format!("{summary}?{query}"),
+        _ => summary,
+    }
 }
 
 fn audit_admin_request<B>(request: &Request<B>) {
     let record = RequestRecord::current().expect("the guard of an admin route opens a record");
     record.audit_as_admin(admin_summary(request));
+    if !is_for_application(request) {
+        record.set_public_summary(summary_without_query(request));
+    }
 
     // Previews, and the parts of a backup that nodes fetch from each other, would crowd out the recent admin requests.
     let uri = request.uri();

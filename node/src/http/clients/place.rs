@@ -16,7 +16,6 @@ use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::plan::local::Planning;
 use crate::plan::local::guards::serving_replica;
 use crate::plan::local::routes::slot_map;
-use crate::records::outcome::RequestOutcome;
 use crate::records::record::RequestRecord;
 use crate::records::recorder::Kind;
 use crate::routing::Directory;
@@ -206,7 +205,7 @@ impl<'a> GroupRequest<'a> {
         self.describe(&forwarded.body);
         match (forwarded.send(planning.failures(), self.limit_ms).await, local) {
             (Err(error), Some(local)) if is_usable && Code::from(error.code).effect() == Effect::NotTaken => {
-                RequestRecord::with_current(|record| record.end_writes(RequestOutcome::Unavailable));
+                RequestRecord::with_current(RequestRecord::forget_open_writes);
                 Ok(Place::Here(local, forwarded.body.into()))
             }
             (answer, _) => answer.map(Place::Elsewhere),
