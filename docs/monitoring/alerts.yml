@@ -212,10 +212,10 @@ groups:
           summary: "a {{ $labels.operation }} in {{ $labels.job }} is blocked"
 
       # The Unix time of the last backup, or 0 if none is known. Nodes forget their backups on restart, so this looks back
-      # a week. A backup that was only sent counts if none was stored in that week.
+      # a week. A backup that was only sent counts if none is known to be stored.
       - record: job:raft:last_backup
         expr: >
-          max by (job) (max_over_time(raft_backup_stored_timestamp_seconds[7d])) > 0 > time() - 7 * 86400
+          max by (job) (max_over_time(raft_backup_stored_timestamp_seconds[7d])) > 0
           or max by (job) (max_over_time(raft_backup_timestamp_seconds[7d]))
 
       # A daily backup is two hours overdue. Check the job that runs it (docs/backup.md). For another schedule, change
