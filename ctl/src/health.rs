@@ -17,6 +17,7 @@ use crate::http::{Answer, Call};
 use crate::names::names_of;
 use crate::one_cluster::check_one_cluster;
 use crate::options::HealthOptions;
+use crate::output::printable_lines;
 use crate::spoken::fit_to_terminal;
 use crate::wire::{self, ErrorBody};
 
@@ -232,7 +233,7 @@ pub(crate) fn warn_about_groups(health: &GroupsHealth, names: &Names) {
 
 fn warn(messages: &[String], names: &Names) {
     for message in messages {
-        eprint!("{}", fit_to_terminal(format!("warning: {}\n", names.annotate(message))));
+        eprint!("{}", fit_to_terminal(format!("warning: {}\n", printable_lines(&names.annotate(message)))));
     }
 }
 

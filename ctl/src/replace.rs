@@ -84,7 +84,7 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     }
     let others = client.with_endpoints(others).ok_or_else(|| {
         Failure::error(format!(
-            "no member other than node {id} is reachable. If there is no other member, keep its directory \
+            "no member other than node {id} is reachable: add one to the endpoints. If there is no other member, keep its directory \
              and see `recover`"
         ))
     })?;
@@ -113,8 +113,8 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
         _ => timeout(cluster.timeout(), until_member(&others, id)).await.is_ok(),
     };
     let shown = ReplacementReport { replacement, member };
-    let mut members = statuses(&found).flat_map(|status| &status.members);
-    let contact = members.find(|member| member.id != id).map_or("ADDRESS", |member| member.address.as_str());
+    let running_member = statuses(&found).find(|status| status.id != id);
+    let contact = running_member.map_or("ADDRESS", |status| status.address.as_str());
     output.show(&shown, fit_to_terminal(describe(id, &shown, contact)))
 }
 

@@ -26,7 +26,8 @@ struct Invocation {
     /// The commands that contact nodes.
     online_commands: Vec<String>,
     /// The options that those commands need to reach the same cluster as this one, each after a space.
-    connection: String,
+    endpoints: String,
+    credentials: String,
     /// Whether the program's `serve` command has `--token-file`.
     serves_with_token_file: bool,
 }
@@ -41,7 +42,8 @@ impl Invocation {
         Some(Self {
             program,
             online_commands: online_commands.map(|command| command.get_name().to_owned()).collect(),
-            connection: String::new(),
+            endpoints: String::new(),
+            credentials: String::new(),
             serves_with_token_file: serve.is_some_and(|serve| has_option(serve, "token-file")),
         })
     }
@@ -68,8 +70,12 @@ impl Invocation {
         let words: Vec<&str> = arguments.split(' ').collect();
         let is_online =
             self.online_commands.iter().any(|command| command == words[0]) && !words.contains(&"--dir");
-        let connection = if is_online { self.connection.as_str() } else { "" };
-        format!("{name} {arguments}{connection}")
+        if !is_online {
+            return format!("{name} {arguments}");
+        }
+        // A node that is outside its cluster advises commands for other endpoints than its own.
+        let endpoints = if words.contains(&"--endpoints") { "" } else { self.endpoints.as_str() };
+        format!("{name} {arguments}{endpoints}{}", self.credentials)
     }
 }
 
@@ -89,18 +95,24 @@ pub(super) fn note_program(program: Program, command_line: &clap::Command) {
 /// Notes how the running command reaches its cluster.
 pub(crate) fn note_connection(cluster: &ClusterOptions) {
     if let Some(invocation) = INVOCATION.lock().as_mut() {
-        invocation.connection = connection_options(&invocation.program, cluster);
+        invocation.endpoints = endpoints_option(&invocation.program, cluster);
+        invocation.credentials = credential_options(&invocation.program, cluster);
     }
 }
 
-/// Returns the options in `cluster` that the next command would not get from a default or from the environment.
-fn connection_options(program: &Program, cluster: &ClusterOptions) -> String {
-    let mut options = String::new();
+/// Returns nothing if the next command would get the same endpoints from a default or from the environment.
+fn endpoints_option(program: &Program, cluster: &ClusterOptions) -> String {
     let endpoints = cluster.endpoints.join(",");
     let from_environment = std::env::var(program.environment.endpoints).ok();
-    if from_environment.as_deref().or(program.endpoints) != Some(endpoints.as_str()) {
-        options += &format!(" --endpoints {}", for_a_shell(&endpoints));
+    if from_environment.as_deref().or(program.endpoints) == Some(endpoints.as_str()) {
+        return String::new();
     }
+    format!(" --endpoints {}", for_a_shell(&endpoints))
+}
+
+/// Leaves out those that the next command would get from the environment.
+fn credential_options(program: &Program, cluster: &ClusterOptions) -> String {
+    let mut options = String::new();
     for given in cluster.access.files(&program.environment) {
         if std::env::var_os(given.variable).as_deref() != Some(OsStr::new(given.path)) {
             options += &format!(" {} {}", given.option, for_a_shell(&given.path.display().to_string()));
@@ -183,7 +195,7 @@ mod tests {
 
     fn invocation() -> Invocation {
         let command_line = Commands::augment_subcommands(clap::Command::new("shop"));
-        Invocation { connection: " -e a:1".to_owned(), ..Invocation::of(SHOP, &command_line).unwrap() }
+        Invocation { endpoints: " -e a:1".to_owned(), ..Invocation::of(SHOP, &command_line).unwrap() }
     }
 
     #[test]
@@ -194,6 +206,7 @@ mod tests {
                 "`shop raise-version` or `raftctl drain 2`",
                 "`shop raise-version -e a:1` or `shop drain 2 -e a:1`",
             ),
+            ("`raftctl drain 2 --endpoints OTHER`", "`shop drain 2 --endpoints OTHER`"),
             ("`raftctl recover DIR`", "`shop recover DIR`"),
             ("`raftctl skip-command --dir DIR`", "`shop skip-command --dir DIR`"),
             (

@@ -69,7 +69,7 @@ impl FirstStart {
         Some(format!(
             "to be replaced, because cluster {cluster_id} knows node {id} with a different store id: its \
              directory was lost or is not mounted. Put the original directory back, or run `raftctl member \
-             replace {id}` with this node among the endpoints (it must have that cluster's name). To \
+             replace {id} --endpoints OTHER_MEMBER,THIS_NODE` (this node must have that cluster's name). To \
              bootstrap a new cluster instead, stop the old cluster's nodes and {afresh}"
         ))
     }
@@ -79,10 +79,10 @@ impl FirstStart {
 /// if the ids are equal, because it keeps the member's id.
 pub(crate) fn takeover_commands(id: u64, member: u64) -> String {
     if id == member {
-        return format!("`raftctl member replace {member}`");
+        return format!("`raftctl member replace {member} --endpoints OTHER_MEMBER,THE_DUPLICATE`");
     }
     format!(
-        "`raftctl member remove {member}`, then restart the node with join settings, because it never joins \
+        "`raftctl member remove {member} --endpoints OTHER_MEMBER`, then restart the node with join settings, because it never joins \
          while it lists only itself (raft-meta: run `etcdctl member add`, list the other members in \
          --initial-cluster, and pass --initial-cluster-state existing)"
     )

@@ -122,7 +122,8 @@ impl Interruption {
             Self::Failed(failure) => {
                 let CommandFailure { log_id, cause, is_panic, command, .. } = &**failure;
                 let verb = if *is_panic { "panicked" } else { "failed" };
-                let command = shortened(command, MESSAGE_COMMAND_CHARS);
+                // In backticks, a client's text could pass for a command that the node advises.
+                let command = shortened(command, MESSAGE_COMMAND_CHARS).replace('`', "\\u{60}");
                 format!("{name}::apply {verb} at entry {log_id}, on the command {command}: {cause}")
             }
             Self::Diverged(skip) => {

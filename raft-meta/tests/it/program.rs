@@ -269,7 +269,9 @@ async fn an_imported_first_member_that_loses_its_directory_waits_until_it_is_add
     processes.launch(0, &[other_token.as_slice(), &["--data-dir=new"]].concat());
     processes.wait_for(0);
     [1, 2].into_iter().for_each(|member| processes.launch(member, &["--initial-cluster-state=existing"]));
-    eventually("its advice", || processes.nodes.log(0).contains("member remove 1`").then_some(()));
+    eventually("its advice", || {
+        processes.nodes.log(0).contains("member remove 1 --endpoints OTHER_MEMBER`").then_some(())
+    });
     eventually("its old files", || processes.nodes.dir().join("new/set-aside-1").exists().then_some(()));
     eventually("its note", || processes.nodes.dir().join("new/rejoin").exists().then_some(()));
     processes.nodes.kill(&[0]);
