@@ -10,10 +10,14 @@ use crate::output::OutputOptions;
 use crate::usage::KeySelection;
 use crate::{resources, status, top, usage};
 
-/// The commands `top` and `usage`, which show what causes a cluster's load and what takes its space.
-///
-/// [`Commands`](crate::Commands) has them as `status --top` and `status --usage`, because your program may have commands with
-/// these names. If it doesn't, flatten this type into its subcommands too.
+// With a plain doc comment, clap would make this text the help of the whole program.
+#[cfg_attr(
+    doc,
+    doc = "The commands `top` and `usage`, which show what causes a cluster's load and what takes its space.
+
+[`Commands`](crate::Commands) has them as `status --top` and `status --usage`, because your program may have commands with
+these names. If it doesn't, flatten this type into its subcommands too."
+)]
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "a comment would replace the help, which each type of options has")]
@@ -144,5 +148,17 @@ impl StatusView {
         } else {
             status::status(program, options).await
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commands_leave_the_help_of_their_program_alone() {
+        let program = Diagnostics::augment_subcommands(clap::Command::new("shop").about("Sells things"));
+        assert_eq!(program.get_about().unwrap().to_string(), "Sells things");
+        assert!(program.get_long_about().is_none());
     }
 }

@@ -392,6 +392,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             return Err(WriteError::Overloaded { by: WriteLimit::Memory, held, limit });
         }
         let deadline = self.shared.env.now() + within;
+        let attachments = attachments.boxed_unless_empty();
         let write = ClientWriteRequest { proposals, attachments, weight, deadline, caller };
         let sent = self.send(RaftMsg::ClientWriteRequest(write));
         sent.inspect_err(|_| self.shared.budget.release(weight)).map_err(WriteError::Fatal)

@@ -24,7 +24,8 @@ use crate::observe::write_times::WriteObserver;
 /// A write, or several, on the way to the core.
 pub(crate) struct ClientWriteRequest<C: RaftTypeConfig> {
     pub(crate) proposals: Proposals<C>,
-    pub(crate) attachments: Attachments,
+    /// Boxed, so that a write is no larger than the other messages.
+    pub(crate) attachments: Option<Box<Attachments>>,
     /// The weight of their entries, which is reserved in the budget.
     pub(crate) weight: u64,
     pub(crate) deadline: Timestamp,
@@ -37,6 +38,13 @@ pub(crate) struct Attachments {
     /// The bytes from which it was decoded.
     pub(crate) encoded: Option<Bytes>,
     pub(crate) observer: Option<Arc<dyn WriteObserver>>,
+}
+
+impl Attachments {
+    pub(crate) fn boxed_unless_empty(self) -> Option<Box<Self>> {
+        let is_empty = self.encoded.is_none() && self.observer.is_none();
+        if is_empty { None } else { Some(Box::new(self)) }
+    }
 }
 
 /// What a caller proposes in one call.
