@@ -55,7 +55,7 @@ struct Shared {
     origin: Origin,
     trace: Trace,
     state: Mutex<State>,
-    /// Apart from `state`, because a subscriber runs when a span is opened or closed.
+    /// This has its own lock, because opening or closing a span runs the subscriber, which must not run while `state` is locked.
     stage_span: Mutex<Span>,
 }
 
@@ -176,8 +176,8 @@ impl RequestRecord {
         self.log_ended_writes(state);
     }
 
-    /// Makes this an admin request, which the audit log records now and again with its outcome. `summary` says what it does to
-    /// whom, and must not contain secrets. Monitors see only the request's [name](Self::set_name).
+    /// Makes this an admin request, which the audit log records twice: now, and with its outcome. `summary` says what it does
+    /// to whom, and must not contain secrets. Monitors see only the request's [name](Self::set_name).
     pub fn audit_as_admin(&self, summary: impl Into<String>) {
         let summary = summary.into();
         self.0.recorder.audit.log_admin_start(&summary, &self.caller());
@@ -186,7 +186,7 @@ impl RequestRecord {
         state.facts.summary = Some(summary);
     }
 
-    /// Has the audit log record this request when it ends. Use it for logins, and for admin requests that only look.
+    /// Has the audit log record this request when it ends. Use it for logins, and for read-only admin requests.
     pub fn audit(&self, summary: impl Into<String>) {
         let mut state = self.state();
         state.facts.purpose = Purpose::Inquiry;
