@@ -29,15 +29,20 @@ pub(crate) struct Recording {
     target: Target,
 }
 
+/// What a request asks for.
 #[derive(Clone)]
-struct Target {
+pub(super) struct Target {
     method: Method,
     uri: Uri,
 }
 
 impl Target {
+    pub(super) fn of<B>(request: &Request<B>) -> Self {
+        Self { method: request.method().clone(), uri: request.uri().clone() }
+    }
+
     /// Leaves out the query string, in which an application may expect secrets.
-    fn summary(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         format!("{} {}", self.method, self.uri.path())
     }
 }
@@ -47,8 +52,7 @@ impl Recording {
         let origin = Caller::origin_of(request);
         let open = gate.recorder.open(origin, purpose, Some(request.headers()));
         open.record().set_request_bytes(request.body().size_hint().lower());
-        let target = Target { method: request.method().clone(), uri: request.uri().clone() };
-        Self { request: open, purpose, target }
+        Self { request: open, purpose, target: Target::of(request) }
     }
 
     pub(super) fn record(&self) -> &RequestRecord {

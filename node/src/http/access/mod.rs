@@ -23,6 +23,7 @@ use openraft_network_http::{Role, TokenHolder, Visitor};
 
 use self::origins::{Origins, Server};
 use self::probes::{Probe, ProbePaths};
+use super::recording::Target;
 use crate::base::answers::refusal;
 use crate::cluster::rejoin::REJOIN_PATH;
 use crate::host::Host;
@@ -201,9 +202,8 @@ impl Gate {
         self.origins.judge(request, needed, server).map_err(Denied::Forbidden)
     }
 
-    /// Leaves out the query string, in which an application may expect secrets.
     fn audit_denial<B>(&self, request: &Request<B>, denied: &Denied) {
-        let summary = summary_without_query(request);
+        let summary = Target::of(request).summary();
         self.recorder.audit.log_denial(&Caller::origin_of(request), &summary, denied.reason());
         set_purpose(Purpose::Unreported);
     }
@@ -236,12 +236,8 @@ fn is_for_application<B>(request: &Request<B>) -> bool {
     request.extensions().get::<ApplicationRoute>().is_some()
 }
 
-fn summary_without_query<B>(request: &Request<B>) -> String {
-    format!("{} {}", request.method(), request.uri().path())
-}
-
 fn admin_summary<B>(request: &Request<B>) -> String {
-    let summary = summary_without_query(request);
+    let summary = Target::of(request).summary();
     match request.uri().query() {
         Some(query) if !is_for_application(request) => format!("{summary}?{query}"),
         _ => summary,
@@ -252,7 +248,7 @@ fn audit_admin_request<B>(request: &Request<B>) {
     let record = RequestRecord::current().expect("the guard of an admin route opens a record");
     record.audit_as_admin(admin_summary(request));
     if !is_for_application(request) {
-        record.set_public_summary(summary_without_query(request));
+        record.set_public_summary(Target::of(request).summary());
     }
 
     // Previews, and the parts of a backup that nodes fetch from each other, would crowd out the recent admin requests.

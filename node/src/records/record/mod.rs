@@ -1,4 +1,7 @@
-//! `RequestRecord`: what is known about a request in progress. `OpenRequest`: the guard that reports it when it ends.
+//! `RequestRecord`: what is known about a request in progress.
+
+mod open_request;
+mod stage_guard;
 
 use std::fmt;
 use std::mem;
@@ -13,6 +16,8 @@ use tokio::task::futures::TaskLocalFuture;
 use tracing::instrument::Instrumented;
 use tracing::{Instrument, Span};
 
+pub use self::open_request::OpenRequest;
+pub(crate) use self::stage_guard::StageGuard;
 use super::origin::Origin;
 use super::outcome::RequestOutcome;
 use super::recorder::{Facts, Finished, Kind, Purpose, Recorder};
@@ -198,14 +203,6 @@ impl RequestRecord {
     pub fn audit_denial(&self, operation: Operation) {
         self.log_denial(Facts { operation: Some(operation), ..Facts::default() });
     }
-
-    /// Until the result is dropped, this request waits for `work`, which serves several requests, and shares its stages.
-    #[doc(hidden)]
-    pub fn wait_for(&self, work: Self) -> impl Send + use<> {
-        let mut guard = self.enter(Stage::Queue);
-        guard.shared_work = Some(work);
-        guard
-    }
 }
 
 impl RequestRecord {
@@ -250,7 +247,7 @@ impl RequestRecord {
         let user = state.facts.user.clone();
         drop(state);
         let request = self.0.recorder.open(self.0.origin.clone(), purpose, None);
-        request.record.state().facts.user = user;
+        request.record().state().facts.user = user;
         Some(request)
     }
 
@@ -351,16 +348,6 @@ impl RequestRecord {
         if state.facts.kind != Some(Kind::Write) {
             state.failure = failure;
         }
-    }
-
-    /// The request is in `stage` until the result is dropped.
-    pub(crate) fn enter(&self, stage: Stage) -> StageGuard {
-        let mut state = self.state();
-        if mem::replace(&mut state.is_in_stage, true) {
-            return StageGuard::NONE;
-        }
-        self.0.change_stage(state, stage, self.0.recorder.env.now());
-        StageGuard { record: Some(self.clone()), elsewhere: None, shared_work: None }
     }
 
     /// Notes that the request is forwarded to node `target`, and returns the headers that continue its trace there.
@@ -464,99 +451,5 @@ impl WriteObserver for Shared {
 
     fn committed(&self, now: Timestamp) {
         self.advance_write(Stage::Commit, Stage::Apply, now);
-    }
-}
-
-/// Ends a stage when it is dropped, even if the request is cancelled.
-#[must_use]
-pub(crate) struct StageGuard {
-    record: Option<RequestRecord>,
-    elsewhere: Option<StageTimes>,
-    shared_work: Option<RequestRecord>,
-}
-
-impl StageGuard {
-    const NONE: Self = Self { record: None, elsewhere: None, shared_work: None };
-
-    /// Puts the current request into `stage`, if there is one.
-    pub(crate) fn enter(stage: Stage) -> Self {
-        let mut guard = Self::NONE;
-        RequestRecord::with_current(|record| guard = record.enter(stage));
-        guard
-    }
-
-    /// Ends the stage, of which another node has accounted for `times`.
-    pub(crate) fn end_with(mut self, times: Option<StageTimes>) {
-        self.elsewhere = times;
-    }
-}
-
-impl Drop for StageGuard {
-    fn drop(&mut self) {
-        let Some(record) = &self.record else { return };
-        let elsewhere = self.shared_work.as_ref().map(RequestRecord::times).or(self.elsewhere);
-        let now = record.0.recorder.env.now();
-        let mut state = record.state();
-        if let Some(elsewhere) = elsewhere {
-            state.stopwatch.attribute(&elsewhere, now);
-        }
-        state.is_in_stage = false;
-        record.0.change_stage(state, Stage::Response, now);
-    }
-}
-
-/// A request that has begun. See [`RaftNode::open_request`](crate::RaftNode::open_request).
-///
-/// If this is dropped before it is [finished](Self::finish), the request counts as cancelled.
-#[derive(Debug)]
-#[must_use]
-pub struct OpenRequest {
-    record: RequestRecord,
-    outcome: RequestOutcome,
-}
-
-impl OpenRequest {
-    pub(crate) fn new(record: RequestRecord) -> Self {
-        Self { record, outcome: RequestOutcome::Cancelled }
-    }
-
-    /// Returns its record. Serve the request in that record's [`scope`](RequestRecord::scope).
-    pub fn record(&self) -> &RequestRecord {
-        &self.record
-    }
-
-    /// Ends the request. If its last write has failed, that failure is recorded instead of `outcome`.
-    pub fn finish(mut self, outcome: RequestOutcome) {
-        self.outcome = outcome;
-    }
-
-    /// Stops the clock, because a response of several parts has begun. From now on, a client that reads slowly neither makes the
-    /// request slow nor delays its lines in the audit log. Later writes and queries count as separate requests of the same caller.
-    pub fn begin_response(&self) {
-        let mut state = self.record.state();
-        if state.is_responding() {
-            return;
-        }
-        state.final_times = Some(state.stopwatch.read(self.record.0.recorder.env.now()));
-        let outcome = state.outcome_given(RequestOutcome::Ok);
-        state.facts.end_open_writes(outcome);
-        self.record.log_ended_writes(state);
-    }
-
-    /// Whether the rest of a successful response can still change the record. A write has succeeded even if nobody reads that.
-    #[cfg(feature = "routes")]
-    pub(crate) fn depends_on_body(&self) -> bool {
-        let facts = &self.record.state().facts;
-        match facts.purpose {
-            Purpose::Client => facts.kind != Some(Kind::Write),
-            Purpose::Admin => true,
-            _ => false,
-        }
-    }
-}
-
-impl Drop for OpenRequest {
-    fn drop(&mut self) {
-        self.record.finish(self.outcome);
     }
 }
