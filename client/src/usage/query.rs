@@ -36,17 +36,32 @@ impl Default for UsageQuery {
     }
 }
 
+/// The field of a [`UsageQuery`] that is out of range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UsageQueryError {
+    /// `depth` is too large.
+    #[error("the depth can be at most {MAX_DEPTH}; use a prefix to look deeper")]
+    Depth,
+    /// `prefix` is too long.
+    #[error("the prefix can have at most {MAX_KEY_BYTES} bytes")]
+    Prefix,
+    /// There are too many `separators`.
+    #[error("there can be at most {MAX_SEPARATORS} separators")]
+    Separators,
+}
+
 impl UsageQuery {
-    /// Fails with a message for the operator if a field is out of range.
-    pub fn check(&self) -> Result<(), String> {
+    /// Fails if a field is out of range.
+    pub fn check(&self) -> Result<(), UsageQueryError> {
         if self.depth > MAX_DEPTH {
-            return Err(format!("the depth can be at most {MAX_DEPTH}; use a prefix to look deeper"));
+            return Err(UsageQueryError::Depth);
         }
         if self.prefix.len() > MAX_KEY_BYTES {
-            return Err(format!("the prefix can have at most {MAX_KEY_BYTES} bytes"));
+            return Err(UsageQueryError::Prefix);
         }
         if self.separators.chars().count() > MAX_SEPARATORS {
-            return Err(format!("there can be at most {MAX_SEPARATORS} separators"));
+            return Err(UsageQueryError::Separators);
         }
         Ok(())
     }

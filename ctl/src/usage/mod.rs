@@ -93,7 +93,7 @@ impl Usage {
 /// Prints what it has counted, even if it then fails because that is incomplete.
 pub(crate) async fn usage(options: UsageOptions) -> Result<(), Failure> {
     let query = options.selection.into_query();
-    query.check().map_err(Failure::Usage)?;
+    query.check().map_err(|error| Failure::Usage(error.to_string()))?;
     let client = options.cluster.client()?;
     let mut member = AnyMember::find(&client).await?;
     let usage = read_all_pages(&mut member, query.clone()).await?;

@@ -1,6 +1,7 @@
 //! What a state returns for one step of `raftctl usage`.
 
-use openraft_client::{UsageScan, UsageStep};
+use openraft_client::shared::usage::UsageQueryError;
+use openraft_client::{ReadError, UsageScan, UsageStep};
 
 pub(crate) struct ScannedStep {
     pub(crate) scan: UsageScan,
@@ -9,4 +10,34 @@ pub(crate) struct ScannedStep {
     pub(crate) bytes: Option<u64>,
     /// What its tables take on disk, if it has any.
     pub(crate) disk_bytes: Option<u64>,
+}
+
+/// Why a replica could not be read. Nothing is counted then, so another replica can take the same request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScanError {
+    #[error("another node is listening at its address")]
+    WrongNode,
+    #[error(transparent)]
+    Query(#[from] UsageQueryError),
+    #[error("the application runs its own state machine, which the node cannot read")]
+    CustomStateMachine,
+    #[error("the replica is not running")]
+    NotRunning,
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("the application's `scan_usage` panicked: see the node's log")]
+    Panicked,
+    #[error("the application's `scan_usage` paused without making progress")]
+    NoProgress,
+    #[error("the read did not finish in time")]
+    TooSlow,
+    #[error("it is not a member")]
+    NotMember,
+    #[error("the connection was refused")]
+    Refused,
+    #[error("the request failed, probably because it needs release 0.6.0")]
+    Unsupported,
+    /// What another node has answered. Only the text crosses the network.
+    #[error("{0}")]
+    Remote(String),
 }

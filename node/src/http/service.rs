@@ -230,7 +230,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     let max_bytes = if path == USAGE_SCAN_PATH { MAX_USAGE_REQUEST_BYTES } else { MAX_CHANGE_BYTES as u64 };
     match node.read_body(request.into_body(), max_bytes).await {
         Ok(body) if path == USAGE_SCAN_PATH => match serde_json::from_slice(&body) {
-            Ok(scan) => json(&scan_replica(&node, scan).await),
+            Ok(scan) => json(&scan_replica(&node, scan).await.map_err(|error| error.to_string())),
             Err(_) => refusal(Code::BadQuery, "the body is not a valid request for a usage scan"),
         },
         Ok(body) if path == HASHES_PATH => match serde_json::from_slice::<Vec<u64>>(&body) {

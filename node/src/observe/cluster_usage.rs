@@ -9,9 +9,10 @@ use std::time::Duration;
 use openraft_client::shared::usage::{GroupUsage, UsageCursor, UsagePage, UsageQuery, UsageRequest};
 use openraft_engine::Timestamp;
 
-use super::usage::{MAX_SCAN_TIME, ScanRequest, ScanResult, TOO_SLOW, USAGE_SCAN_PATH, scan_replica};
+use super::usage::{MAX_SCAN_TIME, ScanRequest, ScanResult, USAGE_SCAN_PATH, scan_replica};
 use crate::base::deadline::cap_timeout;
 use crate::base::requirements::GROUP;
+use crate::base::usage::ScanError;
 use crate::cluster::inventory::{self, FoundGroup, INVENTORY_TIMEOUT, Inventory};
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
@@ -144,7 +145,7 @@ impl PageReader<'_> {
         true
     }
 
-    /// Returns the first node that can read the group, and its result.
+    /// Returns the first node that can read the group, and its result. Otherwise it tells the operator why each has failed.
     async fn scan_any(&mut self, sources: Sources) -> Result<(u64, ScanResult), String> {
         let mut sources = sources?;
         sources.sort_by_key(|id| self.cursor.failed_nodes.contains(id));
@@ -159,7 +160,7 @@ impl PageReader<'_> {
         Err(reasons.join("; "))
     }
 
-    async fn scan_on(&self, id: u64) -> Result<ScanResult, String> {
+    async fn scan_on(&self, id: u64) -> Result<ScanResult, ScanError> {
         let env = &self.node.host.env;
         let request = ScanRequest {
             node: id,
@@ -174,23 +175,23 @@ impl PageReader<'_> {
         } else {
             env.timeout(within, self.ask_peer(request, within)).await
         };
-        result.unwrap_or_else(|_| Err(TOO_SLOW.to_owned()))
+        result.unwrap_or(Err(ScanError::TooSlow))
     }
 
-    async fn ask_peer(&self, request: ScanRequest, within: Duration) -> Result<ScanResult, String> {
+    async fn ask_peer(&self, request: ScanRequest, within: Duration) -> Result<ScanResult, ScanError> {
         let Some((_, address)) = self.inventory.members.get(&request.node) else {
-            return Err("which is not a member".to_owned());
+            return Err(ScanError::NotMember);
         };
         let forwarder = &self.node.host.forwarder;
         match forwarder
             .post_json::<Result<ScanResult, String>>(address, USAGE_SCAN_PATH, &request, within)
             .await
         {
-            Found::Node(result) => *result,
-            Found::Unavailable(reason) => Err(reason),
-            Found::Silent => Err(TOO_SLOW.to_owned()),
-            Found::Nobody | Found::Closed => Err("the connection was refused".to_owned()),
-            Found::Other => Err("the request failed, probably because it needs release 0.6.0".to_owned()),
+            Found::Node(result) => result.map_err(ScanError::Remote),
+            Found::Unavailable(reason) => Err(ScanError::Remote(reason)),
+            Found::Silent => Err(ScanError::TooSlow),
+            Found::Nobody | Found::Closed => Err(ScanError::Refused),
+            Found::Other => Err(ScanError::Unsupported),
         }
     }
 }

@@ -6,6 +6,7 @@ use openraft_client::shared::usage::{UsageQuery, UsageTally};
 use openraft_client::{UsageScan, UsageStep};
 use serde::{Deserialize, Serialize};
 
+use crate::base::usage::ScanError;
 use crate::host::replica::Replica;
 use crate::safeguards::space::Capacity;
 
@@ -16,7 +17,6 @@ pub(crate) const MAX_USAGE_REQUEST_BYTES: u64 = 8 << 20;
 pub(super) const MAX_SCAN_TIME: Duration = Duration::from_millis(2_500);
 /// A step that hangs must not keep the node's other groups from being read.
 const STEP_TIMEOUT: Duration = Duration::from_secs(4);
-pub(super) const TOO_SLOW: &str = "the read did not finish in time";
 
 /// Asks a node to read its replica of a group. This is a wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,14 +41,13 @@ pub(crate) struct ScanResult {
     pub(super) disk_bytes: Option<u64>,
 }
 
-/// Fails with a reason for the operator. Nothing is counted then, so another replica can take the same request.
-pub(crate) async fn scan_replica(node: &Replica, request: ScanRequest) -> Result<ScanResult, String> {
+pub(crate) async fn scan_replica(node: &Replica, request: ScanRequest) -> Result<ScanResult, ScanError> {
     if request.node != node.raft.replica().node_id {
-        return Err("another node is listening at its address".to_owned());
+        return Err(ScanError::WrongNode);
     }
     request.query.check()?;
     let Some(states) = &Capacity::on(&node.host).states else {
-        return Err("the application runs its own state machine, which the node cannot read".to_owned());
+        return Err(ScanError::CustomStateMachine);
     };
 
     let env = &node.host.env;
@@ -56,12 +55,12 @@ pub(crate) async fn scan_replica(node: &Replica, request: ScanRequest) -> Result
     let mut scan = UsageScan::new(request.query, request.position);
     loop {
         let step = env.timeout(STEP_TIMEOUT, states.scan_usage(env, request.group, scan)).await;
-        let step = step.map_err(|_| TOO_SLOW)??;
+        let step = step.map_err(|_| ScanError::TooSlow)??;
         scan = step.scan;
         let has_breakdown = step.end != UsageStep::Unsupported;
         let next_position = match step.end {
             UsageStep::PausedAt(position) if position.is_empty() || position == scan.position() => {
-                return Err("the application's `scan_usage` paused without making progress".to_owned());
+                return Err(ScanError::NoProgress);
             }
             UsageStep::PausedAt(position) if env.now() < end => {
                 scan.resume_at(position);

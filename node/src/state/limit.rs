@@ -15,7 +15,7 @@ use openraft_engine::Timestamp;
 use super::groups::GroupStates;
 use super::usage::UsagePacer;
 use super::{SharedState, StateSettings};
-use crate::base::usage::ScannedStep;
+use crate::base::usage::{ScanError, ScannedStep};
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::plan::stored::rows::LAYOUT;
@@ -135,11 +135,11 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         env: &'a Env,
         group: u64,
         scan: UsageScan,
-    ) -> BoxFuture<'a, Result<ScannedStep, String>> {
+    ) -> BoxFuture<'a, Result<ScannedStep, ScanError>> {
         let state = self.states.get(group);
         let pacer = self.usage_pacer.clone();
         Box::pin(async move {
-            let state = state.ok_or("the replica is not running")?;
+            let state = state.ok_or(ScanError::NotRunning)?;
             pacer.step(env, state, scan).await
         })
     }

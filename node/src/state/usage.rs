@@ -12,7 +12,7 @@ use openraft_engine::Timestamp;
 use tokio::sync::Mutex;
 
 use super::SharedState;
-use crate::base::usage::ScannedStep;
+use crate::base::usage::{ScanError, ScannedStep};
 
 /// A rest is this many times as long as its step. So a busy disk or processor slows the scan down further.
 const REST_FACTOR: u32 = 3;
@@ -33,20 +33,19 @@ impl UsagePacer {
         env: &Env,
         state: SharedState<A>,
         scan: UsageScan,
-    ) -> Result<ScannedStep, String> {
+    ) -> Result<ScannedStep, ScanError> {
         let mut rests_until = self.rests_until.lock().await;
         if let Some(end) = *rests_until {
             env.sleep(end.since(env.now())).await;
         }
-        state.check().map_err(|error| error.to_string())?;
+        state.check()?;
 
         let started = env.now();
         let scanned = AssertUnwindSafe(state.clone().scan_usage(scan)).catch_unwind().await;
         let took = env.now().since(started);
         *rests_until = Some(env.now() + (took * REST_FACTOR).clamp(MIN_REST, MAX_REST));
 
-        let scanned = scanned.map_err(|_| "the application's `scan_usage` panicked: see the node's log")?;
-        let (mut scan, end) = scanned.map_err(|error| error.to_string())?;
+        let (mut scan, end) = scanned.map_err(|_| ScanError::Panicked)??;
         scan.note_step_time(took);
         let gauges = state.gauges();
         Ok(ScannedStep { scan, end, bytes: gauges.size(), disk_bytes: gauges.disk_bytes() })

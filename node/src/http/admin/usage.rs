@@ -20,7 +20,7 @@ pub(super) async fn usage(
     let request: UsageRequest = serde_json::from_slice(&body).map_err(|error| {
         bad_query(format!("the body is not a valid usage request ({error}); send {{}} for the first page"))
     })?;
-    request.query.check().map_err(bad_query)?;
+    request.query.check().map_err(|error| bad_query(error.to_string()))?;
     Ok(Json(usage_page(&node, request).await))
 }
 

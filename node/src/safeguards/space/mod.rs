@@ -40,7 +40,7 @@ use self::footprints::StateFootprint;
 use self::known::{SpaceLedger, Watermark};
 use self::left_behind::LeftBehind;
 use self::permit::DeletionPermit;
-use crate::base::usage::ScannedStep;
+use crate::base::usage::{ScanError, ScannedStep};
 use crate::host::Host;
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
@@ -89,13 +89,13 @@ pub(crate) trait StateSizes: Send + Sync {
     /// Whether group 0 has started a plan.
     fn has_plan(&self) -> bool;
 
-    /// Runs one step of `scan` on the state of `group`, as background work. Fails with a message for the operator.
+    /// Runs one step of `scan` on the state of `group`, as background work.
     fn scan_usage<'a>(
         &self,
         env: &'a Env,
         group: u64,
         scan: UsageScan,
-    ) -> BoxFuture<'a, Result<ScannedStep, String>>;
+    ) -> BoxFuture<'a, Result<ScannedStep, ScanError>>;
 
     /// Drops the state of `group`, so that the replica fetches a compact copy. Fails with a message for the operator.
     fn rebuild<'a>(&self, node: &'a Replica, group: u64) -> BoxFuture<'a, Result<(), String>>;
