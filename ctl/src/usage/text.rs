@@ -86,7 +86,7 @@ fn groups(groups: &[GroupUsage], limit: usize) -> String {
     } else {
         "group".to_owned()
     };
-    let mut grid = Grid::new(&["size", "on disk", &title]);
+    let mut grid = Grid::new(&["reported size", "on disk", &title]);
     for group in read.iter().take(limit) {
         let bytes = group.bytes.map_or("unknown".to_owned(), size);
         grid.add(vec![bytes, group.disk_bytes.map_or("-".to_owned(), size), group.group.to_string()]);
@@ -96,6 +96,9 @@ fn groups(groups: &[GroupUsage], limit: usize) -> String {
 
 fn notes(usage: &Usage, query: &UsageQuery) -> String {
     let mut text = breakdown_note(usage, query).to_owned();
+    if usage.groups.iter().any(|group| group.has_breakdown && group.bytes.is_some()) {
+        text += "A group's reported size is its own estimate, as used for balancing. It can differ from the sum of its rows.\n";
+    }
     if usage.tally.tables.values().any(|table| table.is_approximate) {
         text += "There were too many prefixes to track, so their figures may be too low. Those of the tables are exact. \
                  To track fewer, use --prefix or a lower --depth.\n";
@@ -124,7 +127,7 @@ fn breakdown_note(usage: &Usage, query: &UsageQuery) -> &'static str {
     } else if usage.tally.read.rows == 0 {
         "No rows were found.\n"
     } else if tables.is_empty() {
-        "No rows match --table and --prefix.\n"
+        "No rows match. Run this without --table and --prefix to see which exist.\n"
     } else if query.depth > 0 && !query.lists_keys && tables.values().all(|table| table.prefixes.is_empty()) {
         "No key has a further level. Try --keys, or --separators if your keys have no slashes.\n"
     } else {

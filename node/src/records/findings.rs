@@ -56,21 +56,26 @@ fn hot_caller(activity: &Activity) -> Option<String> {
 
 /// Names the most specific of a hot key, prefix and group.
 fn hot_data(activity: &Activity) -> Option<String> {
-    let (what, (spot, part)) = if let Some(key) = hottest(activity, &activity.keys, is_another) {
-        ("key", key)
-    } else if let Some(prefix) = hottest(activity, &activity.prefixes, is_disjoint) {
-        ("prefix", prefix)
-    } else if activity.groups.len() > 2 {
-        let (group, part) = hottest(activity, &activity.groups, is_another)?;
-        return Some(format!("Group {} gets {part}.", group.name));
-    } else {
+    if let Some((keys, part)) = hottest(activity, &activity.keys, is_another) {
+        let what = if keys.name.ends_with('*') { "range" } else { "key" };
+        return Some(describe_hot(what, keys, &part));
+    }
+    if let Some((prefix, part)) = hottest(activity, &activity.prefixes, is_disjoint) {
+        return Some(describe_hot("prefix", prefix, &part));
+    }
+    if activity.groups.len() <= 2 {
         return None;
-    };
+    }
+    let (group, part) = hottest(activity, &activity.groups, is_another)?;
+    Some(format!("Group {} gets {part}.", group.name))
+}
+
+fn describe_hot(what: &str, spot: &HotSpot, part: &str) -> String {
     let place = match spot.group {
         Some(group @ 1..) => format!(", all in group {group}"),
         _ => String::new(),
     };
-    Some(format!("The {what} {} gets {part}{place}.", spot.name))
+    format!("The {what} {} gets {part}{place}.", spot.name)
 }
 
 /// The last of `spots` that has most of the load, or else most of the requests, provided that another one `competes` with it.
@@ -116,7 +121,7 @@ fn high_latency(kind: &str, summary: &RequestSummary) -> Option<String> {
     let cause = match stage {
         "queue" => "waiting for a leader, for disk space, or behind other requests",
         "forward" => "on the network between nodes, or waiting for a node that does not answer",
-        "commit" => "waiting for the disks and the network of a majority",
+        "commit" => "waiting for the disks, network and CPUs of a majority",
         "apply" => "waiting for the application to apply commands",
         "confirm" => "waiting for the leader's confirmation, or for the replica to catch up",
         "query" => "reading the state",
@@ -188,6 +193,12 @@ mod tests {
         activity.writes.per_s = 100.0;
         activity.callers[1].writes_per_s = 73.0;
         assert_eq!(findings(&activity), ["One caller causes 73% of the requests: b."]);
+    }
+
+    #[test]
+    fn a_scan_of_a_prefix_is_not_called_a_key() {
+        let activity = Activity { keys: spots(&[("/jobs/*", 0.9), ("/jobs/1", 0.1)]), ..Activity::default() };
+        assert_eq!(findings(&activity), ["The range /jobs/* gets 90% of the load."]);
     }
 
     #[test]
