@@ -13,12 +13,13 @@ use clap::Args;
 
 pub use self::line_error::LineError;
 use crate::exit::Failure;
+use crate::serve::parse_mebibytes;
 
 /// The limit for an input that is read into memory as a whole.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct InputLimit {
     /// The maximum input size, in MiB. The whole input is held in memory, several times over.
-    #[arg(long, value_name = "MIB", default_value_t = 1024)]
+    #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = parse_mebibytes)]
     max_input_mb: u64,
 }
 

@@ -37,7 +37,7 @@
 //! - [`Service`]: settings from flags, the environment and a config file; logging; and shell completions.
 //! - [`ClusterList`]: the nodes that bootstrap a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and additional addresses.
-//! - [`LimitOptions`]: `--memory-limit` and `--log-limit`. [`parse_bytes`]: other sizes.
+//! - [`LimitOptions`]: `--memory-limit` and `--log-limit`. [`parse_bytes`] and [`parse_mebibytes`]: other sizes.
 //! - [`RecordOptions`]: the slow-request log and the audit log.
 //! - [`Stop`]: the signals that end the program, and notifications to systemd.
 //! - [`name_members_in_logs`]: shows member names after their ids.
@@ -65,7 +65,7 @@ pub use cluster_list::{ClusterList, ClusterListError, listed_node};
 pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
 pub use go_flags::with_two_dashes;
-pub use limits::{LimitOptions, parse_bytes};
+pub use limits::{InvalidSize, LimitOptions, parse_bytes, parse_mebibytes};
 pub use open_files::make_room_for_connections;
 pub use openraft_logs::set_names as name_members_in_logs;
 pub use records::RecordOptions;

@@ -30,20 +30,38 @@ impl LimitOptions {
     }
 }
 
+/// The text of an option is not a size. The message shows the expected form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("use {expected}, such as 512MiB")]
+pub struct InvalidSize {
+    expected: &'static str,
+}
+
 /// Parses a size such as `512MiB`, `2GiB` or `1TiB`, or a plain number of bytes.
 ///
 /// # Errors
-/// Returns a message that shows the expected form.
-pub fn parse_bytes(text: &str) -> Result<u64, &'static str> {
+/// If `text` is neither, or does not fit into the result.
+pub fn parse_bytes(text: &str) -> Result<u64, InvalidSize> {
     let bytes = text.parse().ok().or_else(|| parse_size(text).ok());
-    bytes.ok_or("use a number of bytes, or a whole number of MiB, GiB or TiB, such as 512MiB")
+    bytes.ok_or(InvalidSize { expected: "a number of bytes, or a whole number of MiB, GiB or TiB" })
+}
+
+/// Like [`parse_bytes`], for an option that counts in MiB: a plain number and the result have that unit.
+///
+/// # Errors
+/// If `text` is neither a size nor a number.
+pub fn parse_mebibytes(text: &str) -> Result<u64, InvalidSize> {
+    let mebibytes = text.parse().or_else(|_| parse_size(text).map(|bytes| bytes >> 20));
+    mebibytes.map_err(|_| InvalidSize { expected: "a whole number of MiB, GiB or TiB" })
 }
 
 /// The unit is required, because other options count in MiB and a bare number would be ambiguous.
-fn parse_size(text: &str) -> Result<u64, &'static str> {
+fn parse_size(text: &str) -> Result<u64, InvalidSize> {
     let units = [("MiB", 20), ("GiB", 30), ("TiB", 40)];
     let bytes = units.into_iter().find_map(|(unit, shift)| parse_in_unit(text, unit, 1 << shift));
-    bytes.filter(|bytes| *bytes > 0).ok_or("use a positive whole number of MiB, GiB or TiB, such as 512MiB")
+    bytes
+        .filter(|bytes| *bytes > 0)
+        .ok_or(InvalidSize { expected: "a positive whole number of MiB, GiB or TiB" })
 }
 
 fn parse_in_unit(text: &str, unit: &str, unit_bytes: u64) -> Option<u64> {
@@ -68,9 +86,12 @@ mod tests {
             prop_assert_eq!(parse_size(&text).ok(), bytes.filter(|bytes| *bytes > 0));
             prop_assert_eq!(parse_bytes(&text).ok(), parse_size(&text).ok());
             prop_assert_eq!(parse_bytes(&digits).ok(), digits.parse::<u64>().ok());
+            prop_assert_eq!(parse_mebibytes(&text).ok(), parse_size(&text).ok().map(|bytes| bytes / (1 << 20)));
+            prop_assert_eq!(parse_mebibytes(&digits).ok(), digits.parse::<u64>().ok());
             let garbled = noise + &text;
             prop_assert!(parse_size(&garbled).is_err());
             prop_assert!(parse_bytes(&garbled).is_err());
+            prop_assert!(parse_mebibytes(&garbled).is_err());
         }
     }
 

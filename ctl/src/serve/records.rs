@@ -11,7 +11,7 @@ use openraft_node::{NodeBuilder, NodeTypeConfig};
 pub struct RecordOptions {
     /// Log the reads and writes that take at least this long, with their caller, key and stages. Defaults to 300, and 0
     /// turns it off.
-    #[arg(long, value_name = "MILLISECONDS")]
+    #[arg(long, value_name = "MILLISECONDS", value_parser = parse_milliseconds)]
     slow_request_ms: Option<u64>,
     /// Add the writes to keys with this prefix to the audit log. May be repeated. Use the same prefixes on all nodes.
     #[arg(long, value_name = "PREFIX", value_parser = NonEmptyStringValueParser::new())]
@@ -19,6 +19,10 @@ pub struct RecordOptions {
     /// Add all writes to the audit log.
     #[arg(long)]
     audit_all_writes: bool,
+}
+
+fn parse_milliseconds(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_| "use a whole number of milliseconds without a unit, such as 1000")
 }
 
 impl RecordOptions {

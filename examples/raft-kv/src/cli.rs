@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use openraft_ctl::address::parse_address;
 use openraft_ctl::input::InputLimit;
 use openraft_ctl::options::ClusterOptions;
-use openraft_ctl::serve::{AccessOptions, ClusterList, LimitOptions, RecordOptions};
+use openraft_ctl::serve::{AccessOptions, ClusterList, LimitOptions, RecordOptions, parse_mebibytes};
 
 use crate::bench::BenchOptions;
 use crate::exit::Failure;
@@ -302,10 +302,10 @@ pub(crate) struct ServeOptions {
     #[arg(long)]
     pub(crate) lease_reads: bool,
     /// The memory budget for log entries, in MiB. Writes are refused when it is used up.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(8..=65_536))]
+    #[arg(long, default_value_t = 64, value_parser = memory_from::<8>)]
     pub(crate) memory_budget_mb: u64,
     /// The size of sled's cache, in MiB.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    #[arg(long, default_value_t = 64, value_parser = memory_from::<1>)]
     pub(crate) cache_mb: u64,
     /// Take a snapshot after this many entries. 0 turns this off.
     #[arg(long, default_value_t = 50_000)]
@@ -314,21 +314,21 @@ pub(crate) struct ServeOptions {
     #[arg(long, default_value_t = 5_000)]
     pub(crate) snapshot_keep: u64,
     /// The maximum size of the entries kept by --snapshot-keep, in MiB.
-    #[arg(long, default_value_t = 16)]
+    #[arg(long, default_value_t = 16, value_parser = parse_mebibytes)]
     pub(crate) snapshot_keep_mb: u64,
     /// Take a snapshot after this many MiB of entries. 0 turns this off.
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = 64, value_parser = parse_mebibytes)]
     pub(crate) snapshot_every_mb: u64,
     /// Take a snapshot this many seconds after the first entry that the previous snapshot does not cover. 0
     /// turns this off.
     #[arg(long, default_value_t = 0)]
     pub(crate) snapshot_interval_s: u64,
     /// The rate limit for sending snapshots to other nodes, in MiB per second. 0 means no limit.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = parse_mebibytes)]
     pub(crate) snapshot_send_mb: u64,
     /// How many more MiB of log to retain for a follower that is further behind. If that is not enough, the
     /// follower gets a snapshot.
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = 64, value_parser = parse_mebibytes)]
     pub(crate) purge_pin_mb: u64,
     /// Stop retaining log entries for a follower that has been unreachable for this many seconds.
     #[arg(long, default_value_t = 600)]
@@ -375,6 +375,16 @@ impl ServeOptions {
         }
         Ok(())
     }
+}
+
+/// Parses an amount of memory, in MiB.
+fn memory_from<const MIN_MIB: u64>(text: &str) -> Result<u64, String> {
+    const MAX_MIB: u64 = 65_536;
+    let mebibytes = parse_mebibytes(text).map_err(|error| error.to_string())?;
+    if !(MIN_MIB..=MAX_MIB).contains(&mebibytes) {
+        return Err(format!("use a size from {MIN_MIB} to {MAX_MIB} MiB"));
+    }
+    Ok(mebibytes)
 }
 
 /// Whether the address can be listened on, but not connected to.
@@ -426,6 +436,15 @@ mod tests {
         for command in command.get_subcommands() {
             let about = command.get_about().unwrap().to_string();
             assert!(overview.contains(&format!(" {about}\n")), "{}: {about}", command.get_name());
+        }
+    }
+
+    #[test]
+    fn an_option_in_mib_also_takes_a_size() {
+        assert_eq!(memory_from::<8>("2GiB"), Ok(2_048));
+        assert_eq!(memory_from::<8>("8"), Ok(8));
+        for text in ["7", "65GiB", "1GB"] {
+            assert!(memory_from::<8>(text).is_err(), "{text}");
         }
     }
 

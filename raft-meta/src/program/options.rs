@@ -352,7 +352,7 @@ pub(super) fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, Stri
 
 /// Parses a number of bytes, or a size such as `512MiB`.
 fn size(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    match parse_bytes(text)? {
+    match parse_bytes(text).map_err(|error| error.to_string())? {
         bytes if range.contains(&bytes) => Ok(bytes),
         _ => Err(format!("expected a size from {} to {} bytes", range.start(), range.end())),
     }
