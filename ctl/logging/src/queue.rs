@@ -226,6 +226,7 @@ mod tests {
     }
 
     /// Writes `count` lines, and returns what was written without the filler.
+    /// Fails if fewer lines are queued, where the log's thread would wait for more.
     fn write_lines(queue: &Queue, count: usize) -> String {
         let mut out = Vec::new();
         let report = |drops: Drops| {
@@ -237,6 +238,7 @@ mod tests {
             queue.push(format!("dropped {}{of_audit};", drops.lines).into_bytes(), Importance::Report);
         };
         for _ in 0..count {
+            assert!(!queue.lock().lines.is_empty(), "no line follows {:?}", String::from_utf8_lossy(&out));
             queue.write_next(&mut out, &report);
         }
         String::from_utf8(out).unwrap().replace('.', "")
@@ -262,16 +264,20 @@ mod tests {
         assert_eq!(write_lines(&queue, FITTING_LINES + fitting_records + 2), "fatal;dropped 5, 3 of audit;");
     }
 
+    fn fail_to_write(queue: &Queue) {
+        assert!(!queue.lock().lines.is_empty(), "no line is queued");
+        queue.write_next(&mut [].as_mut_slice(), &|_| panic!("a report would fail too"));
+    }
+
     #[test]
     fn lines_that_cannot_be_written_are_reported_once_writing_works_again() {
         let queue = Queue::new();
-        let fail = || queue.write_next(&mut [].as_mut_slice(), &|_| panic!("a report would fail too"));
         queue.push(b"lost;".to_vec(), Importance::Audit);
-        fail();
+        fail_to_write(&queue);
         queue.push(b"first;".to_vec(), Importance::Ordinary);
         assert_eq!(write_lines(&queue, 1), "first;");
         // That is the report.
-        fail();
+        fail_to_write(&queue);
         queue.push(b"second;".to_vec(), Importance::Ordinary);
         assert_eq!(write_lines(&queue, 2), "second;dropped 1, 1 of audit;");
     }
