@@ -8,6 +8,7 @@ use crate::endpoints::{Found, responses};
 use crate::exit::Failure;
 use crate::names::names_of;
 use crate::program::join_advice;
+use crate::shell::for_a_shell;
 
 /// Fails if the nodes that answer belong to different clusters.
 pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
@@ -35,21 +36,35 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
 fn check_no_second_bootstrap(found: &[Found]) -> Result<(), Failure> {
     for (first, original) in responses(found) {
         for (second, duplicate) in responses(found) {
-            if !is_second_bootstrap(original, duplicate) {
+            if !is_second_bootstrap(original, duplicate) || has_claim_on(found, duplicate, original) {
                 continue;
             }
             return Err(Failure::error(names_of(found).annotate(&format!(
                 "the endpoints belong to 2 different clusters, each with its own data: {first} knows node \
                  {0} by a different store id than the one it has at {second}. If node {0} lost its \
                  directory, it has bootstrapped a second cluster: stop that cluster's nodes, keep their \
-                 directories for the writes that they accepted, run `member replace {0}` in the original \
-                 cluster, and {1}",
+                 directories for the writes that they accepted, run \
+                 `raftctl member replace {0} --endpoints {1}` in the original cluster, and {2}",
                 duplicate.id,
+                for_a_shell(first),
                 join_advice().unwrap_or("start them on new directories with --join")
             ))));
         }
     }
     Ok(())
+}
+
+/// Whether the cluster of `accused` could just as well be the original, and that of `accuser` the duplicate. Advice could then
+/// give up the wrong cluster's writes.
+fn has_claim_on(found: &[Found], accused: &NodeStatus, accuser: &NodeStatus) -> bool {
+    let originals = responses(found).filter(|(_, status)| status.cluster_id == accused.cluster_id);
+    for (_, original) in originals {
+        let mut duplicates = responses(found).filter(|(_, status)| status.cluster_id == accuser.cluster_id);
+        if duplicates.any(|(_, duplicate)| is_second_bootstrap(original, duplicate)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether `duplicate` looks like a member of `original`'s cluster that lost its directory and then
@@ -97,6 +112,32 @@ fn check_no_split_brain(found: &[Found]) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Node `id` of a `cluster` with `member_count` members. Each store is named after its cluster.
+    fn node_of(cluster: &str, member_count: u64, id: u64) -> Found {
+        let mut status = NodeStatus {
+            id,
+            address: format!("host:{id}"),
+            store_id: format!("{cluster}{id}"),
+            cluster_id: Some(cluster.to_owned()),
+            ..NodeStatus::default()
+        };
+        for id in 1..=member_count {
+            let address = format!("host:{id}");
+            let store_id = Some(format!("{cluster}{id}"));
+            status.members.push(openraft_node::MemberStatus { id, address, store_id, ..Default::default() });
+        }
+        (status.address.clone(), Ok(status))
+    }
+
+    #[test]
+    fn a_replacement_is_advised_only_if_it_is_clear_which_cluster_is_the_original() {
+        let clear = check_one_cluster(&[node_of("b", 1, 1), node_of("a", 3, 2)]).unwrap_err().to_string();
+        assert!(clear.contains("`raftctl member replace 1 --endpoints host:2`"), "{clear}");
+
+        let unclear = check_one_cluster(&[node_of("b", 2, 1), node_of("a", 3, 2)]).unwrap_err().to_string();
+        assert!(unclear.contains("2 different clusters") && !unclear.contains("member replace"), "{unclear}");
+    }
 
     #[test]
     fn two_leaders_are_of_one_cluster_only_if_one_knows_the_store_of_the_other() {
