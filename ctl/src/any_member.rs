@@ -5,7 +5,7 @@ use openraft_logs::Names;
 use serde::de::DeserializeOwned;
 
 use crate::client::Client;
-use crate::endpoints::{query_statuses, responses};
+use crate::endpoints::{is_member, query_statuses, responses};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::names_of;
@@ -31,12 +31,11 @@ impl<'a> AnyMember<'a> {
                 reason.unwrap_or_else(|| "are the nodes running, and is --endpoints correct?".to_owned());
             return Err(Failure::error(format!("no endpoint returned its status; {reason}")));
         }
-        // A node that was removed, or has not joined yet, would report only about itself.
-        responding.retain(|(_, status)| {
-            status.role != "removed" && status.members.iter().any(|member| member.id == status.id)
-        });
+        responding.retain(|(_, status)| is_member(status));
         if responding.is_empty() {
-            return Err(Failure::error("no endpoint is a member of a cluster: run `status` to see why"));
+            return Err(Failure::error(
+                "no endpoint is a member of a cluster: run `raftctl status` to see why",
+            ));
         }
         // One that knows no leader may be cut off from the others.
         responding.sort_by_key(|(_, status)| status.leader.is_none());

@@ -29,7 +29,7 @@ pub(crate) struct DiscardOptions {
     /// The group number.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     group: u64,
-    /// The id of the node that holds the replica. It must be one of the endpoints.
+    /// The id of the node that holds the replica.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
     /// Drop the replica even if some of its data is unreadable. The unreadable part is not kept.

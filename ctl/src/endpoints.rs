@@ -7,7 +7,7 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use http::Method;
 use openraft_node::api::CLUSTER_PATH;
-use openraft_node::{FoundNode, HumanTime, NodeStatus};
+use openraft_node::{FoundNode, HumanTime, MemberStatus, NodeStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -46,16 +46,37 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
     (endpoint.to_owned(), status)
 }
 
-/// The endpoint at which `node` responds, for a command that only that node can carry out.
+/// The address at which `node` responds, for a command that only that node can carry out. If it is not among the endpoints,
+/// this tries the address under which they know it.
 pub(crate) async fn endpoint_of_node(client: &Client, node: u64) -> Result<String, Failure> {
     let found = query_statuses(client).await;
     check_one_cluster(&found)?;
-    match responses(&found).find(|(_, status)| status.id == node) {
-        Some((endpoint, _)) => Ok(endpoint.clone()),
-        None => Err(Failure::error(format!(
-            "node {node} is not among the endpoints that responded; nothing was changed"
-        ))),
+    if let Some((endpoint, _)) = responses(&found).find(|(_, status)| status.id == node) {
+        return Ok(endpoint.clone());
     }
+    for (_, status) in responses(&found) {
+        let Some(member) = status.members.iter().find(|member| member.id == node) else { continue };
+        if responds_at_its_address(client, member).await {
+            return Ok(member.address.clone());
+        }
+    }
+    Err(Failure::error(format!(
+        "node {node} is not among the endpoints that responded, and was not found through them; nothing was changed"
+    )))
+}
+
+/// Another node, even one with the same id in another cluster, may have taken over the address. Only the store tells them apart.
+async fn responds_at_its_address(client: &Client, member: &MemberStatus) -> bool {
+    client.look_up(&member.address).await;
+    let Ok((_, Ok(status))) = timeout(RESPONSE_TIMEOUT, node_status(client, &member.address)).await else {
+        return false;
+    };
+    status.id == member.id && member.store_id.as_ref() == Some(&status.store_id)
+}
+
+/// A node that was removed, or has not joined yet, knows only about itself.
+pub(crate) fn is_member(status: &NodeStatus) -> bool {
+    status.role != "removed" && status.members.iter().any(|member| member.id == status.id)
 }
 
 /// Returns the status of each endpoint, omitting those that take longer than [`RESPONSE_TIMEOUT`].

@@ -24,7 +24,7 @@ pub(crate) struct RebuildStateOptions {
     output: OutputOptions,
     /// The group number. It is 0 if the service has only one group.
     group: u64,
-    /// The id of the node that has the file. It must be one of the endpoints.
+    /// The id of the node that has the file.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
 }
@@ -38,7 +38,7 @@ pub(crate) async fn rebuild_state(options: RebuildStateOptions) -> Result<(), Fa
         Verdict::Done(answer) => answer,
         Verdict::Stop(CallError::OutcomeUnknown { reason }) | Verdict::Next { reason, maybe_done: true } => {
             return Err(Failure::OutcomeUnknown(format!(
-                "outcome unknown: {reason}. Run `status` to see whether the node is fetching the state"
+                "outcome unknown: {reason}. Run `raftctl status` to see whether the node is fetching the state"
             )));
         }
         Verdict::Stop(error) => return Err(error.of_an_earlier_release("rebuild a state")),

@@ -12,7 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::{CallError, Client};
 use crate::endpoints::{
-    Found, leader_status_via_follower, node_status, predates_release_0_3, query_statuses, responses,
+    Found, is_member, leader_status_via_follower, node_status, predates_release_0_3, query_statuses,
+    responses,
 };
 use crate::exit::Failure;
 use crate::http::Call;
@@ -113,7 +114,7 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
         _ => timeout(cluster.timeout(), until_member(&others, id)).await.is_ok(),
     };
     let shown = ReplacementReport { replacement, member };
-    let running_member = statuses(&found).find(|status| status.id != id);
+    let running_member = statuses(&found).find(|status| status.id != id && is_member(status));
     let contact = running_member.map_or("ADDRESS", |status| status.address.as_str());
     output.show(&shown, fit_to_terminal(describe(id, &shown, contact)))
 }
