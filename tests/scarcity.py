@@ -99,7 +99,7 @@ class Cluster:
         if self.command(*words).returncode == 0:
             return True
         health = self.command("health", "--cluster")
-        for advice in set(re.findall(r"`raftctl (rebuild-state [^`]+)`", health.stdout + health.stderr)):
+        for advice in set(re.findall(r"`\S+ (rebuild-state [^`]+)`", health.stdout + health.stderr)):
             said = self.command(*advice.split())
             print(f"  {advice}: {(said.stdout + said.stderr).strip()}", flush=True)
         return False
