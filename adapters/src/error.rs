@@ -70,7 +70,7 @@ pub enum Fatal {
     /// in its own directory stops with [`Replaced`](Self::Replaced) instead.
     #[error(
         "the node stopped because it bootstrapped a second cluster while it is still a member of the first \
-         with a different store: keep its stores, run `raftctl member replace` in the first cluster, and \
+         with a different store: keep its stores, run `raftctl member replace ID` in the first cluster, and \
          rejoin with new stores"
     )]
     SecondCluster,

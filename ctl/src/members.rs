@@ -185,7 +185,7 @@ async fn change(client: &Client, method: Method, path: String) -> Result<Members
 fn parse_change(result: Result<Answered, CallError>) -> Result<MembersAnswer, Failure> {
     let answered = result.map_err(|error| match error {
         CallError::OutcomeUnknown { reason } => Failure::OutcomeUnknown(format!(
-            "outcome unknown: {reason}; `member list` shows the current members"
+            "outcome unknown: {reason}; `raftctl member list` shows the current members"
         )),
         error => error.into(),
     })?;

@@ -13,6 +13,7 @@ use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
+use crate::program::advice::complete_commands;
 use crate::wire::GROUPS_PATH;
 
 /// The pause between two polls.
@@ -94,14 +95,15 @@ async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<Plann
             Some(_) => wanted_at = Instant::now(),
             None if wanted_at.elapsed() >= MAX_PLAN_LAG => {
                 return Err(Failure::error(format!(
-                    "the plan is no longer moving group {group} from node {from} to node {to}: run `groups` \
-                     to see where it is"
+                    "the plan is no longer moving group {group} from node {from} to node {to}: run \
+                     `raftctl groups` to see where it is"
                 )));
             }
             None => {}
         }
         if reported_at.elapsed() >= REPORT_INTERVAL {
-            eprintln!("group {group} is still moving: run `groups` to see what its replicas are waiting for");
+            let advice = complete_commands("run `raftctl groups` to see what its replicas are waiting for");
+            eprintln!("group {group} is still moving: {advice}");
             reported_at = Instant::now();
         }
         sleep(PAUSE).await;

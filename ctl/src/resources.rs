@@ -50,7 +50,7 @@ async fn resources_at(client: &Client, endpoint: &str) -> Result<Resources, Stri
             .map_err(|error| format!("cannot parse the response from {endpoint}: {error}")),
         StatusCode::NOT_FOUND => Err(format!(
             "{endpoint} does not report its resources, which needs release 0.5.0 or later: upgrade the node, or \
-             see its free disk space with `status --json`"
+             see its free disk space with `raftctl status --json`"
         )),
         status => Err(format!("{endpoint} refused: {}", ErrorBody::message_of(status, &answer.body))),
     }

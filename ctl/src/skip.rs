@@ -62,7 +62,7 @@ pub(crate) async fn skip(options: SkipOptions) -> Result<(), Failure> {
     let Some(log_id) = entry else {
         let Some(found) = ask(&client, Method::GET, group, "").await? else {
             let stopped_nodes = if group == 0 {
-                ". Name another group, as `health --cluster` shows it, or pass --dir for a node that has stopped"
+                ". Name another group, as `raftctl health --cluster` shows it, or pass --dir for a node that has stopped"
             } else {
                 ""
             };

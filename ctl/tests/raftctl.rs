@@ -234,13 +234,15 @@ async fn a_replica_is_discarded_on_the_node_that_is_named_and_on_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, endpoints) = cluster(dir.path()).await;
     nodes[1].groups().lead(7).await.unwrap();
-    for (endpoints, node, words) in
-        [(&*endpoints, "1", "no replica of group 7"), (nodes[1].address(), "3", "not among the endpoints")]
-    {
+    for (endpoints, node, words) in [
+        (&*endpoints, "1", "no replica of group 7"),
+        (nodes[1].address(), "3", "no replica of group 7"),
+        (nodes[1].address(), "4", "not among the endpoints"),
+    ] {
         let said = failed(endpoints, &["discard", "7", "--node", node]).await;
         assert!(said.contains(words) && nodes[1].groups().list().len() == 1, "{said}");
     }
-    let said = done(&endpoints, &["discard", "7", "--node", "2"]).await;
+    let said = done(nodes[0].address(), &["discard", "7", "--node", "2"]).await;
     assert!(
         Path::new(said.lines().last().unwrap()).is_dir() && nodes[1].groups().list().is_empty(),
         "{said}"
@@ -416,7 +418,7 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
     for group in 1..=6 {
         client.group(group).write(group).await.unwrap();
     }
-    assert!(failed(&endpoints, &["member", "remove", "3"]).await.contains("`raftctl drain` first"));
+    assert!(failed(&endpoints, &["member", "remove", "3"]).await.contains("`raftctl drain 3` first"));
     assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is not a member"));
     let saved = done(&endpoints, &["backup", &dir.path().join("state").display().to_string()]).await;
     assert!(saved.contains("group 0: 6") && saved.contains("not a single point in time"), "{saved}");
@@ -632,7 +634,7 @@ impl TableApp for Register {
     fn apply(&self, tables: &mut Writer, _: LogId<u64>, name: &Self::Command) -> Result<(), StateError> {
         tables.put(NAMES.of(name), "known", "yes");
         if name == FAILING_NAME {
-            return Err(StateError::new("the name is reserved"));
+            return Err(StateError::new(format!("the name is reserved: `{name}`")));
         }
         Ok(())
     }

@@ -77,7 +77,7 @@ pub enum GroupError {
     /// The store of this node has lost writes, so the node may not know which groups it has.
     #[error(
         "cannot change group {group}, because this node's store was rolled back: give the node a new store \
-         with `raftctl member replace`"
+         with `raftctl member replace ID`"
     )]
     #[doc(alias = "rolled back")]
     SetBack {

@@ -292,7 +292,7 @@ fn gap_remedy(state_is_ahead: bool) -> &'static str {
              too and restart"
         }
         false => {
-            "the snapshot is corrupt or missing; replace this member (`raftctl member replace`), or restore \
+            "the snapshot is corrupt or missing; replace this member (`raftctl member replace ID`), or restore \
              a backup if it is the only member"
         }
     }

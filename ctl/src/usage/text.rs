@@ -38,7 +38,7 @@ fn tables(usage: &Usage, query: &UsageQuery, limit: usize) -> String {
             grid.add(amount_row(table.prefixes[prefix], total, indent + &printable(prefix)));
         }
         if table.prefixes.len() > limit {
-            let more = "  (raise --limit for smaller prefixes)".to_owned();
+            let more = "  (raise the limit for smaller prefixes)".to_owned();
             grid.add(vec![String::new(), String::new(), String::new(), more]);
         }
     }
@@ -101,7 +101,7 @@ fn notes(usage: &Usage, query: &UsageQuery) -> String {
     }
     if usage.tally.tables.values().any(|table| table.is_approximate) {
         text += "There were too many prefixes to track, so their figures may be too low. Those of the tables are exact. \
-                 To track fewer, use --prefix or a lower --depth.\n";
+                 To track fewer, choose a prefix or a lower depth.\n";
     }
     let unread: Vec<u64> =
         usage.groups.iter().filter(|group| group.error.is_some()).map(|group| group.group).collect();
@@ -127,9 +127,9 @@ fn breakdown_note(usage: &Usage, query: &UsageQuery) -> &'static str {
     } else if usage.tally.read.rows == 0 {
         "No rows were found.\n"
     } else if tables.is_empty() {
-        "No rows match. Run this without --table and --prefix to see which exist.\n"
+        "No rows match. Run this without a table and a prefix to see which exist.\n"
     } else if query.depth > 0 && !query.lists_keys && tables.values().all(|table| table.prefixes.is_empty()) {
-        "No key has a further level. Try --keys, or --separators if your keys have no slashes.\n"
+        "No key has a further level. See --help for how to list single keys, or to split them at other separators.\n"
     } else {
         ""
     }
@@ -157,7 +157,7 @@ mod tests {
             " 20 B    20%     1      b/x/",
             " 30 B    30%     1    a/",
             " 30 B    30%     1      a/x/",
-            "                      (raise --limit for smaller prefixes)",
+            "                      (raise the limit for smaller prefixes)",
             "100 B   100%     5  total, for one replica of each group",
         ];
         assert_eq!(Vec::from_iter(describe(&usage, &query, &Names::default(), 5).lines()), expected);

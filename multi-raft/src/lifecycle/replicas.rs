@@ -34,7 +34,7 @@ use crate::table::{GroupTable, Phase, Remains};
 
 const NO_RECORD: &str = "this node has a log for the group but no record of the group, so its store is \
                          corrupt. The log has been kept. If other nodes have the group, give this node a new \
-                         store with `raftctl member replace`";
+                         store with `raftctl member replace ID`";
 
 /// What a replica needs before it can start.
 #[derive(Clone, Copy, PartialEq, Eq)]

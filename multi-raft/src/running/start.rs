@@ -20,7 +20,7 @@ use crate::running::replica::Running;
 /// Why the replica that has created a group does not start with an empty log. It would be a second group with
 /// the same id.
 const LOG_IS_GONE: &str = "this node created the group, but its log is missing. If other nodes have the \
-                           group, give this node a new store with `raftctl member replace`";
+                           group, give this node a new store with `raftctl member replace ID`";
 
 /// Why a replica is started.
 #[derive(Clone, Copy, PartialEq, Eq)]

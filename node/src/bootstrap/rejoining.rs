@@ -55,7 +55,7 @@ impl RejoinMarker {
         marker.map_err(|cause| {
             format!(
                 "{} tells this node how to rejoin its cluster, but cannot be read ({cause}): move that file \
-                 aside, start the node, and rerun `raftctl member replace`",
+                 aside, start the node, and rerun `raftctl member replace ID`",
                 path.display()
             )
         })

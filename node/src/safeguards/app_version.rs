@@ -68,7 +68,7 @@ enum VersionUnavailable {
     Uncommitted { latest: u16 },
     #[error(
         "the command needs application version {needed}, but the cluster is at version {latest}: \
-         upgrade the application on all nodes, then run `raise-version --app`"
+         upgrade the application on all nodes, then run `raftctl raise-version --app`"
     )]
     NotRaised { needed: u16, latest: u16 },
 }

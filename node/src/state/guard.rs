@@ -124,6 +124,7 @@ impl Interruption {
                 let verb = if *is_panic { "panicked" } else { "failed" };
                 // In backticks, a client's text could pass for a command that the node advises.
                 let command = shortened(command, MESSAGE_COMMAND_CHARS).replace('`', "\\u{60}");
+                let cause = cause.replace('`', "'");
                 format!("{name}::apply {verb} at entry {log_id}, on the command {command}: {cause}")
             }
             Self::Diverged(skip) => {

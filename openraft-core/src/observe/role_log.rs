@@ -35,8 +35,8 @@ impl RoleLog<'_> {
             ),
             Some(why) => tracing::error!(
                 %id, ?why, group,
-                "this replica is quarantined: replace this member (`raftctl member replace`). Its files will \
-                 be moved aside, and it will rejoin with a new store"
+                "this replica is quarantined: replace this member (`raftctl member replace {id}`). Its files \
+                 will be moved aside, and it will rejoin with a new store"
             ),
             None => tracing::info!(%id, group, "this replica is no longer quarantined"),
         }

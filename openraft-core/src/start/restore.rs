@@ -102,7 +102,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             && found.purged.is_some()
         {
             let advice = "Its log lists no member to fetch a snapshot from. If other members are running, \
-                          use `raftctl member replace`";
+                          use `raftctl member replace ID`";
             return Err(StorageError::message("restoring the state", format!("{error}. {advice}")).into());
         }
         let others: Vec<_> = members

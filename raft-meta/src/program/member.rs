@@ -435,7 +435,7 @@ async fn until_readmitted(node: &Node<Store>, shared: &Shared) {
             // The script of Bitnami's chart waits for the first words.
             "the member has been permanently removed from the cluster and no longer serves clients. To \
              readmit it, run `etcdctl member add` and start it on an empty directory, or run `raft-meta \
-             member replace`"
+             member replace NAME`"
         );
         shared.close();
     }

@@ -150,7 +150,7 @@ fn advice(found: &str) -> &'static str {
         RESTORE => "a restore was interrupted, so run the same restore again",
         _ if belongs_to_store(found) => {
             "if a node has used it, it is corrupt, because the file openraft-store is missing. In that case, \
-             keep it and see `raftctl member replace`; otherwise use an empty or new directory"
+             keep it and see `raftctl member replace ID`; otherwise use an empty or new directory"
         }
         _ => "use an empty or new directory, or a node's existing one",
     }

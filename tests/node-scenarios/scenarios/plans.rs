@@ -174,7 +174,7 @@ async fn every_machine_is_replaced_by_join_drain_and_remove() {
         cluster.join(new).await.unwrap();
         settled(&cluster, new, |plan| !groups_on(plan, new).is_empty()).await;
         let remove = async || cluster.on(new, async move |node| node.remove_member(old).await).await.unwrap();
-        assert!(refusal(remove().await).contains("run `raftctl drain` first"));
+        assert!(refusal(remove().await).contains(&format!("run `raftctl drain {old}` first")));
         while cluster
             .on(new, async move |node| node.raft_node().drain(old).await)
             .await

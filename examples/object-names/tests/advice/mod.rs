@@ -1,5 +1,8 @@
 //! Runs the commands that the program advises, as they are printed, on a sharded cluster with TLS, a token and a name.
 
+mod in_messages;
+
+use std::path::Path;
 use std::process::{Command, Output};
 
 use openraft_test_support::certificates::{Ca, Files};
@@ -20,16 +23,17 @@ struct Site {
 }
 
 impl Site {
-    /// Starts three nodes, and stores an object in each group.
+    /// Starts three nodes, and stores an object in each group. The fourth address stays free.
     fn start() -> Self {
-        let addresses = addresses(3);
+        let addresses = addresses(4);
         let ca = Ca::new();
         let (host, _) = addresses[0].1.rsplit_once(':').unwrap();
         let certificate = ca.sign("node", &[host]);
         let mut site = Self { nodes: NodeProcesses::default(), addresses, certificate, _ca: ca };
         std::fs::write(site.nodes.dir().join("token"), "a-token-that-is-long-enough-for-a-test\n").unwrap();
 
-        let cluster: Vec<_> = site.addresses.iter().map(|(id, address)| format!("{id}={address}")).collect();
+        let cluster: Vec<_> =
+            site.addresses[..3].iter().map(|(id, address)| format!("{id}={address}")).collect();
         for id in 1..=3 {
             let options = "--groups 2 --name 'my store' --token-file token";
             site.serve(id, &format!("object-names serve {id} 'data {id}' {} {options}", cluster.join(",")));
@@ -89,7 +93,7 @@ impl Site {
         })
     }
 
-    /// Client commands take their connection from the environment.
+    /// Client commands take their connection from the environment. So does the advice of a command that contacts no node.
     #[track_caller]
     fn as_client(&self, id: usize, line: &str) -> String {
         let mut command = self.shell(line);
@@ -150,6 +154,43 @@ fn the_advice_for_replacing_and_recovering_nodes_works() {
     let id = start.split(' ').nth(2).unwrap().parse().unwrap();
     site.serve(id, start);
     site.check_has_all_objects(id);
+}
+
+#[test]
+fn the_advice_for_removing_a_node_and_repairing_a_directory_works() {
+    let mut site = Site::start();
+    let connection = site.connection(1);
+    let options = "--name 'my store' --token-file token";
+    let join = format!("--join {}", site.address(1));
+    site.serve(4, &format!("object-names serve 4 'data 4' 4={} {options} {join}", site.address(4)));
+    site.check_has_all_objects(4);
+
+    let remove = format!("object-names member remove 3 {connection}");
+    let refusal = site.until_said(&remove, "object-names drain 3");
+    site.until_ok(advised(&refusal, "object-names drain "));
+    site.until_ok(&remove);
+
+    site.nodes.stop(2, "TERM");
+    cut_off_the_log(&site.nodes.dir().join("data 2/log"));
+    let diagnosis = site.until_said("object-names doctor 'data 2'", "object-names member replace 2");
+    site.as_client(1, advised(&diagnosis, "object-names member replace "));
+    site.serve(2, &format!("object-names serve 2 'new 2' 2={} {options} {join}", site.address(2)));
+    site.check_has_all_objects(2);
+
+    let usage = site.until_ok(&format!("object-names status --usage {connection}"));
+    assert!(BUCKETS.iter().all(|bucket| usage.contains(&format!("{bucket}/"))), "{usage}");
+    site.until_said(&format!("object-names status --top {connection}"), "busiest callers");
+}
+
+/// Overwrites the second half of what each file of the log contains with zeros.
+fn cut_off_the_log(log: &Path) {
+    for entry in std::fs::read_dir(log).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = std::fs::read(&path).unwrap();
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        bytes[used / 2..].fill(0);
+        std::fs::write(&path, bytes).unwrap();
+    }
 }
 
 #[test]

@@ -280,8 +280,8 @@ impl Facts<'_> {
         format!(
             "There is no usable answer from {}, which may have applied and acknowledged the command. Nothing is \
              skipped until every voter has agreed or is removed. {start}. If it is lost, request the skip with \
-             --accept-loss, and then remove it with `raftctl member remove`. If that leaves no majority, use {recover}, and skip the command \
-             afterwards",
+             --accept-loss, and then remove it with `raftctl member remove ID`. If that leaves no majority, use {recover}, \
+             and skip the command afterwards",
             named("voter", absent)
         )
     }

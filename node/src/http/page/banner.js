@@ -26,7 +26,7 @@ function availabilityAdvice(map) {
   if (map.silent.length) {
     const start = `Start ${named(map.silent)}, or fix the network between the nodes.`;
     if (map.verdict === "down") return [start, recoveryAdvice(map)];
-    return [start, "If a disk is lost, use `raftctl member replace`. Do not stop any other node in the meantime."];
+    return [start, "If a disk is lost, use `raftctl member replace ID`. Do not stop any other node in the meantime."];
   }
   if (map.verdict === "down") {
     if (map.failed_commands?.length) return [];

@@ -220,10 +220,12 @@ impl Placement for Planning {
         if in_use.is_empty() {
             return Ok(());
         }
+        let commands: Vec<_> = in_use.iter().map(|id| format!("`raftctl drain {id}`")).collect();
         Err(format!(
-            "the plan still uses {}: run `raftctl drain` first. To remove it anyway, use --despite-groups \
+            "the plan still uses {}: run {} first. To remove it anyway, use --despite-groups \
              (?despite_groups=true)",
-            named("node", &in_use)
+            named("node", &in_use),
+            commands.join(" and ")
         ))
     }
 }

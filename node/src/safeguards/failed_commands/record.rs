@@ -137,13 +137,13 @@ pub(crate) fn read_records(dir: &Path) -> Result<Vec<Record>, String> {
     let mut records: Vec<Record> = read_marker(dir, RECORDS_FILE).map(Option::unwrap_or_default).map_err(|cause| {
         format!(
             "{} records the commands on which the application has failed, but cannot be read ({cause}): move \
-             that file aside. If you were skipping a command, run `raftctl skip-command` again",
+             that file aside. If you were skipping a command, request that again",
             dir.join(RECORDS_FILE).display()
         )
     })?;
     let request: Option<OfflineRequest> = read_marker(dir, REQUEST_FILE).map_err(|cause| {
         format!(
-            "{} cannot be read ({cause}): delete it, and run `raftctl skip-command` again",
+            "{} cannot be read ({cause}): delete it, and run `raftctl skip-command --dir DIR` again",
             dir.join(REQUEST_FILE).display()
         )
     })?;

@@ -55,7 +55,7 @@ fn silent_claimants(facts: &GroupFacts<'_>, row: &GroupRow) -> Option<String> {
     }
     Some(format!(
         "the cluster still has {}, whose replicas are not responding. Start the nodes that you can. \
-         Switch lost nodes off permanently, and remove them with `raftctl member remove`",
+         Switch lost nodes off permanently, and remove each with `raftctl member remove ID`",
         named("node", &silent)
     ))
 }

@@ -98,7 +98,8 @@ fn assess(facts: &GroupFacts<'_>, row: &mut GroupRow) -> Assessment {
     if !facts.view.layout.groups().contains(&facts.group) {
         return Assessment::new(
             LostState::Refused,
-            "it is not in the plan; use `raftctl discard` to set a replica's data aside, or `raftctl recover` for \
+            "it is not in the plan; use `raftctl discard GROUP --node ID` to set a replica's data aside, or \
+             `raftctl recover` for \
              the whole cluster",
         );
     }

@@ -53,6 +53,7 @@ fn assess_with_source(
     recovery: &Recovering,
     source: RecoverySource,
 ) -> Assessment {
+    let group = facts.group;
     let node = source.claim.node;
     // In these two cases the source publishes the group even if it is not open: see `steps::of_running`.
     let may_serve_unopened = facts.view.layout.is_adopted || recovery.may_be_empty;
@@ -63,7 +64,7 @@ fn assess_with_source(
     let detail = format!(
         "node {node} is recreating it. If `raftctl groups` shows that its replica has failed, free \
          some disk space and restart the node. Only if the replica is corrupt, drop it with \
-         `raftctl discard` and rerun this command"
+         `raftctl discard {group} --node {node}` and rerun this command"
     );
     Assessment::new(LostState::UnderWay, detail)
 }

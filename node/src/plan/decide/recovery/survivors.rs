@@ -88,7 +88,7 @@ fn assess_without_survivors(facts: &GroupFacts<'_>, row: &GroupRow) -> Assessmen
     if !silent.is_empty() {
         return Assessment::refused(format!(
             "no reachable member has its data, but {} may have an older replica. Start the nodes that you \
-             can, and remove lost ones with `raftctl member remove`",
+             can, and remove lost ones with `raftctl member remove ID`",
             named("node", &silent)
         ));
     }

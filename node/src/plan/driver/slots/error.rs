@@ -78,7 +78,7 @@ pub(super) enum Wait {
     #[error("the application creates its own groups, so {} must respond first", named("node", .nodes))]
     SilentNodesMayHaveGroups { nodes: BTreeSet<u64> },
     #[error(
-        "{} must respond first; `raftctl groups` shows what is wrong, and `raftctl discard` drops a corrupt replica",
+        "{} must respond first; `raftctl groups` shows what is wrong, and `raftctl discard GROUP --node ID` drops a corrupt replica",
         named("group", .groups)
     )]
     SilentGroups { groups: BTreeSet<u64> },
