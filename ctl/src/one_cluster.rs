@@ -36,35 +36,35 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
 fn check_no_second_bootstrap(found: &[Found]) -> Result<(), Failure> {
     for (first, original) in responses(found) {
         for (second, duplicate) in responses(found) {
-            if !is_second_bootstrap(original, duplicate) || has_claim_on(found, duplicate, original) {
+            if !is_second_bootstrap(original, duplicate) {
                 continue;
             }
+            let id = duplicate.id;
+            let advice = advice_for_second_bootstrap(first, original, duplicate);
             return Err(Failure::error(names_of(found).annotate(&format!(
                 "the endpoints belong to 2 different clusters, each with its own data: {first} knows node \
-                 {0} by a different store id than the one it has at {second}. If node {0} lost its \
-                 directory, it has bootstrapped a second cluster: stop that cluster's nodes, keep their \
-                 directories for the writes that they accepted, run \
-                 `raftctl member replace {0} --endpoints {1}` in the original cluster, and {2}",
-                duplicate.id,
-                for_a_shell(first),
-                join_advice().unwrap_or("start them on new directories with --join")
+                 {id} by a different store id than the one it has at {second}. {advice}"
             ))));
         }
     }
     Ok(())
 }
 
-/// Whether the cluster of `accused` could just as well be the original, and that of `accuser` the duplicate. Advice could then
-/// give up the wrong cluster's writes.
-fn has_claim_on(found: &[Found], accused: &NodeStatus, accuser: &NodeStatus) -> bool {
-    let originals = responses(found).filter(|(_, status)| status.cluster_id == accused.cluster_id);
-    for (_, original) in originals {
-        let mut duplicates = responses(found).filter(|(_, status)| status.cluster_id == accuser.cluster_id);
-        if duplicates.any(|(_, duplicate)| is_second_bootstrap(original, duplicate)) {
-            return true;
-        }
+/// A cluster that has grown may be the one to keep, and the node at `endpoint` a leftover. No command is advised then.
+fn advice_for_second_bootstrap(endpoint: &str, original: &NodeStatus, duplicate: &NodeStatus) -> String {
+    let is_duplicate_alone = duplicate.members.len() == 1 && original.members.len() > 1;
+    if !is_duplicate_alone {
+        return "Either may have writes that the other lacks. Keep all directories, and see \"Two clusters\" in \
+                docs/recovery.md"
+            .to_owned();
     }
-    false
+    format!(
+        "If node {0} lost its directory, it has bootstrapped a second cluster: stop it, keep its directory for the \
+         writes that it accepted, run `raftctl member replace {0} --endpoints {1}` in the original cluster, and {2}",
+        duplicate.id,
+        for_a_shell(endpoint),
+        join_advice().unwrap_or("start it on a new directory with --join")
+    )
 }
 
 /// Whether `duplicate` looks like a member of `original`'s cluster that lost its directory and then
@@ -135,8 +135,11 @@ mod tests {
         let clear = check_one_cluster(&[node_of("b", 1, 1), node_of("a", 3, 2)]).unwrap_err().to_string();
         assert!(clear.contains("`raftctl member replace 1 --endpoints host:2`"), "{clear}");
 
-        let unclear = check_one_cluster(&[node_of("b", 2, 1), node_of("a", 3, 2)]).unwrap_err().to_string();
-        assert!(unclear.contains("2 different clusters") && !unclear.contains("member replace"), "{unclear}");
+        for id in [2, 3] {
+            let unclear =
+                check_one_cluster(&[node_of("b", 2, 1), node_of("a", 3, id)]).unwrap_err().to_string();
+            assert!(unclear.contains("Two clusters") && !unclear.contains("member replace"), "{unclear}");
+        }
     }
 
     #[test]
