@@ -61,8 +61,15 @@ pub(crate) async fn endpoint_of_node(client: &Client, node: u64) -> Result<Strin
         }
     }
     Err(Failure::error(format!(
-        "node {node} is not among the endpoints that responded, and was not found through them; nothing was changed"
+        "node {node} is not among the endpoints that responded, and was not found through them{}; nothing was changed",
+        first_error(&found)
     )))
+}
+
+/// Why the first endpoint without a status has none, in parentheses after a space. Empty if all have responded.
+pub(crate) fn first_error(found: &[Found]) -> String {
+    let error = found.iter().find_map(|(_, status)| status.as_ref().err());
+    error.map(|error| format!(" ({error})")).unwrap_or_default()
 }
 
 /// Another node, even one with the same id in another cluster, may have taken over the address. Only the store tells them apart.
@@ -74,9 +81,10 @@ async fn responds_at_its_address(client: &Client, member: &MemberStatus) -> bool
     status.id == member.id && member.store_id.as_ref() == Some(&status.store_id)
 }
 
-/// A node that was removed, or has not joined yet, knows only about itself.
+/// A node that was removed, or has not joined yet, knows only about itself. The latter lists members, but not their stores.
 pub(crate) fn is_member(status: &NodeStatus) -> bool {
-    status.role != "removed" && status.members.iter().any(|member| member.id == status.id)
+    let is_listed = status.members.iter().any(|member| member.id == status.id && member.store_id.is_some());
+    is_listed && status.role != "removed"
 }
 
 /// Returns the status of each endpoint, omitting those that take longer than [`RESPONSE_TIMEOUT`].

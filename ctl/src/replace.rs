@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::{CallError, Client};
 use crate::endpoints::{
-    Found, is_member, leader_status_via_follower, node_status, predates_release_0_3, query_statuses,
-    responses,
+    Found, first_error, is_member, leader_status_via_follower, node_status, predates_release_0_3,
+    query_statuses, responses,
 };
 use crate::exit::Failure;
 use crate::http::Call;
@@ -85,8 +85,9 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     }
     let others = client.with_endpoints(others).ok_or_else(|| {
         Failure::error(format!(
-            "no member other than node {id} is reachable: add one to the endpoints. If there is no other member, keep its directory \
-             and see `recover`"
+            "no member other than node {id} is reachable{}: add one to the endpoints. If there is no other member, \
+             keep its directory and see `recover`",
+            first_error(&found)
         ))
     })?;
 

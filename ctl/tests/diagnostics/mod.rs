@@ -77,7 +77,7 @@ async fn one_endpoint_shows_the_requests_and_the_roles_of_all_members() {
 
 #[tokio::test]
 async fn top_and_usage_say_which_release_they_need() {
-    let members = vec![MemberStatus { id: 1, ..MemberStatus::default() }];
+    let members = vec![MemberStatus { id: 1, store_id: Some(String::new()), ..MemberStatus::default() }];
     let status = NodeStatus { id: 1, members, ..NodeStatus::default() };
     let routes =
         Router::new().route("/node/v1/status", get(move || std::future::ready(Json(status.clone()))));

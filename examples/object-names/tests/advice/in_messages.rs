@@ -43,6 +43,11 @@ fn command_line(site: &Site, advised: &str) -> String {
         return format!("object-names {advised} --help");
     }
     let mut arguments = advised.replace("ADDRESS", site.address(4));
+    // Such a command is sent only if the node exists. Node 2 is not the endpoint.
+    if let Some((before, after)) = arguments.split_once("--node ") {
+        let flags = after.split_once(' ').map_or("", |(_, flags)| flags);
+        arguments = format!("{before}--node 2 {flags}");
+    }
     for placeholder in PLACEHOLDERS {
         arguments = arguments.replace(placeholder, UNKNOWN);
     }
@@ -71,7 +76,9 @@ fn every_advised_command_is_understood_and_gets_past_tls_and_the_token() {
         let answer = said(&output);
         let is_usage_error = output.status.code() == Some(2);
         let is_shut_out =
-            ["valid token", "certificate", "no endpoint"].iter().any(|sign| answer.contains(sign));
+            ["valid token", "certificate", "no endpoint", "not among the endpoints", "is reachable"]
+                .iter()
+                .any(|sign| answer.contains(sign));
         assert!(!is_usage_error && (output.status.success() || !is_shut_out), "raftctl {advised}: {answer}");
     }
     site.check_has_all_objects(1);

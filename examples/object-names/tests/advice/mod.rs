@@ -165,6 +165,8 @@ fn the_advice_for_removing_a_node_and_repairing_a_directory_works() {
     site.serve(4, &format!("object-names serve 4 'data 4' 4={} {options} {join}", site.address(4)));
     site.check_has_all_objects(4);
 
+    // A node that does not respond could be removed without a drain.
+    site.until_ok(&format!("object-names health --cluster --strict {connection}"));
     let remove = format!("object-names member remove 3 {connection}");
     let refusal = site.until_said(&remove, "object-names drain 3");
     site.until_ok(advised(&refusal, "object-names drain "));
