@@ -38,8 +38,12 @@ impl Routes {
             application = application.layer(from_fn_with_state(gate.clone(), for_clients));
         }
         for (role, make) in self.by_role {
-            application =
-                application.merge(needing(role, gate, make(node)).layer(axum::Extension(ApplicationRoute)));
+            let mut routes = needing(role, gate, make(node));
+            // Each layer costs every request several allocations, and only admin requests need the mark.
+            if role == Role::Operator {
+                routes = routes.layer(axum::Extension(ApplicationRoute));
+            }
+            application = application.merge(routes);
         }
         let admin = admin_routes(node).nest("/app", self.clients.map(|make| make(node)).unwrap_or_default());
         let admin = admin.method_not_allowed_fallback(method_not_allowed);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use futures::future::Either;
 use openraft_client::exchange::{Answer, Request};
 use openraft_client::{Operation, ReadError, WriteError};
 
@@ -51,7 +52,10 @@ impl Call {
         F: Future<Output = Result<T, E>>,
         RequestOutcome: for<'e> From<&'e E>,
     {
-        self.record.enclose(work).map(move |result| {
+        // Otherwise the task is already in the record's scope.
+        let needs_scope = self.own_request.is_some();
+        let work = if needs_scope { Either::Left(self.record.enclose(work)) } else { Either::Right(work) };
+        work.map(move |result| {
             self.end(kind, result.as_ref().err().map(RequestOutcome::from));
             result
         })

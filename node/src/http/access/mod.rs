@@ -227,7 +227,7 @@ fn set_purpose(purpose: Purpose) {
     RequestRecord::with_current(|record| record.set_purpose(purpose));
 }
 
-/// Marks a request for a route of the application. Its path may contain keys, and its query string secrets.
+/// Marks a request for an admin route of the application. Its path may contain keys, and its query string secrets.
 #[derive(Clone, Copy)]
 #[cfg_attr(not(feature = "routes"), allow(dead_code, reason = "only routes are marked"))]
 pub(super) struct ApplicationRoute;
