@@ -267,9 +267,9 @@ async fn read_halted<C: RaftTypeConfig>(
         let reason = match error {
             ReplicaReadError::DiskFull(error) => format!("it waits for free space on its disk ({error})"),
             ReplicaReadError::Storage(error) => format!(
-                "it was stopped for a recovery and cannot be read ({error}). Fix its disk, and restart the node. \
-                 If you cannot, `raftctl discard {group} --node {} --force` leaves it out, and the group loses the \
-                 writes that no other survivor has",
+                "it was stopped for a recovery and cannot be read ({error}). Fix its disk, and rerun the \
+                 recovery. If you cannot, `raftctl discard {group} --node {} --force` leaves it out, and the group \
+                 loses the writes that no other survivor has",
                 me.node_id
             ),
         };
