@@ -14,6 +14,7 @@ pub(crate) struct ScannedStep {
 
 /// Why a replica could not be read. Nothing is counted then, so another replica can take the same request.
 #[derive(Debug, thiserror::Error)]
+#[cfg_attr(not(feature = "routes"), allow(dead_code, reason = "only a route asks other nodes"))]
 pub(crate) enum ScanError {
     #[error("another node is listening at its address")]
     WrongNode,
